@@ -1,7 +1,7 @@
-"""The error classes of the whole project.
+"""The exception classes of the project.
 
-An exception means that an operation cannot go on. Refused packets, failed checks and findings in a configuration are values
-instead: enum reasons and records, which are counted and displayed.
+An exception means that an operation cannot continue. Rejected packets, failed checks and configuration diagnostics are values
+instead (enums and records), which are counted and displayed.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from typing import ClassVar
 
 
 class RelevoError(Exception):
-    """Base of every error that Relevo raises on purpose.
+    """Base class of all errors that Relevo raises deliberately.
 
-    ``hint`` says what to do about it; the command line prints it below the message.
+    ``hint`` suggests a remedy; the command line prints it below the message.
     """
 
     def __init__(self, message: str, *, hint: str = "") -> None:
@@ -21,7 +21,7 @@ class RelevoError(Exception):
 
 
 class ConfigurationError(RelevoError):
-    """The configuration cannot be used at all: it is missing, not text, or over a limit."""
+    """The configuration is unusable: it is missing, is not text, or exceeds a limit."""
 
 
 class HostError(RelevoError):
@@ -29,44 +29,44 @@ class HostError(RelevoError):
 
 
 class PlaneError(RelevoError):
-    """A data plane cannot be reached, or cannot do what it was asked to do."""
+    """A data plane is unreachable or cannot perform an operation."""
 
 
 class SpeakerError(RelevoError):
-    """The program that speaks BGP for this node cannot be reached, or refuses our routes."""
+    """The routing daemon is unreachable or rejects this node's routes."""
 
 
 class SpeakerRefusal(SpeakerError):
-    """A program that speaks BGP answers, and does not do all that it was told."""
+    """The routing daemon responded, but rejected some of the commands."""
 
 
 class RecordingError(RelevoError):
-    """A file is no recording that can be replayed."""
+    """A file is not a valid recording."""
 
 
 class ControlError(RelevoError):
-    """The daemon refused a request: its state does not allow it, unless the class of the error says something else.
+    """The daemon rejected a request. Unless a subclass is raised, the cause is that its current state does not allow it.
 
-    ``kind`` goes with the reason over the control socket, so that the client has an error of the same class.
+    ``kind`` is sent with the message over the control socket, so that the client raises the same class.
     """
 
     kind: ClassVar = ""
 
 
 class UnknownName(ControlError):
-    """A request is about something that the daemon does not have."""
+    """A request refers to an object that does not exist."""
 
     kind = "unknown_name"
 
 
 class NoAnswer(ControlError):
-    """The daemon, or the part of it that a request is for, does not run, does not answer in time, or has too much to do."""
+    """The daemon, or the process that handles the request, is not running, has timed out or is overloaded."""
 
     kind = "no_answer"
 
 
 class DaemonFault(ControlError):
-    """A request ended with an exception that nobody expected: a programming error."""
+    """A request failed with an unexpected exception, which indicates a bug."""
 
     kind = "fault"
 

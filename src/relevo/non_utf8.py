@@ -1,7 +1,7 @@
-"""Bytes that are no UTF-8, as text and back: a file in another encoding has them, and none may be lost.
+"""Lossless conversion between text and bytes that are not valid UTF-8, for files in other encodings.
 
-Each becomes one character for private use, U+10FE80 to U+10FEFF. Python's own way, half a surrogate, is nothing that JSON or
-MessagePack can carry. Where a file has these very characters, their bytes count as if they were no UTF-8.
+Each invalid byte maps to a private-use character, U+10FE80 to U+10FEFF, because JSON and MessagePack cannot carry Python's lone
+surrogates. If a file contains these characters itself, their bytes are escaped as if they were invalid.
 
     text_of(b"B\\xfcro")                 "B\\U0010fefcro"
     bytes_of("B\\U0010fefcro")           b"B\\xfcro"
@@ -14,38 +14,38 @@ import re
 from typing import Final
 
 MARK: Final = "\ufeff"
-"""A byte-order mark: editors of Windows write one at the beginning of a file."""
+"""The byte-order mark, which Windows editors write at the start of a file."""
 
-# Patterns are texts, which ``re`` compiles at their first use: most runs never need them.
+# The patterns are strings, which ``re`` compiles on first use, because most runs never need them.
 _BASE: Final = 0x10FE00
 FOREIGN: Final = f"[{chr(_BASE + 0x80)}-{chr(_BASE + 0xFF)}]"
-"""Pattern of a character that stands for a byte."""
+"""Pattern for a character that represents an invalid byte."""
 _HALF: Final = "[\udc80-\udcff]"
-"""Pattern of a character that stands for one in paths, as Python has them (PEP 383)."""
+"""Pattern for a surrogate that represents an invalid byte in a Python path (PEP 383)."""
 _STEERING: Final = rf"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]|{FOREIGN}"
-"""Pattern of what is not printed as it is."""
+"""Pattern for characters that must be escaped for display."""
 _BEGINNING: Final = chr(_BASE + 0x80).encode()[:2]
-"""The first two bytes of every character that stands for a byte, in UTF-8."""
+"""The first two UTF-8 bytes of every character that represents an invalid byte."""
 
 
 def text_of(data: bytes) -> str:
-    """Return ``data`` as text: UTF-8, and characters of their own for the bytes that are none."""
+    """Decode ``data`` as UTF-8, mapping invalid bytes to private-use characters."""
     if _BEGINNING not in data:
         try:
             return data.decode()
         except UnicodeDecodeError:
             pass
     text = data.decode("utf-8", "surrogateescape")
-    # First the characters that the data have themselves: afterwards they could not be told from those for bytes.
+    # Escape existing private-use characters first; later they would be indistinguishable from escaped bytes.
     text = re.sub(FOREIGN, lambda match: "".join(chr(_BASE + octet) for octet in match[0].encode()), text)
     return re.sub(_HALF, lambda match: chr(ord(match[0]) - 0xDC00 + _BASE), text)
 
 
 def bytes_of(text: str) -> bytes:
-    """Return the bytes that ``text_of`` made into ``text``, and those of a path as Python has it."""
+    """Reverse ``text_of``. Surrogate escapes in Python paths are also converted back to bytes."""
     if text.isascii():
         return text.encode()
-    parts = re.split(f"((?:{FOREIGN}|{_HALF})+)", text)  # every second one stands for bytes, which are the lowest eight bits
+    parts = re.split(f"((?:{FOREIGN}|{_HALF})+)", text)  # odd parts are escaped bytes, in the low 8 bits
     return b"".join(
         bytes(ord(character) & 0xFF for character in part) if number % 2 else part.encode("utf-8", "surrogatepass")
         for number, part in enumerate(parts)
@@ -53,14 +53,14 @@ def bytes_of(text: str) -> bytes:
 
 
 def has_foreign(text: str) -> bool:
-    """Whether a character of ``text`` stands for a byte that is no UTF-8."""
+    """Whether ``text`` contains a character that represents an invalid byte."""
     return not text.isascii() and re.search(FOREIGN, text) is not None
 
 
 def visible(text: str) -> str:
-    """Return ``text`` for a terminal: what would steer it is written out, such as ``\\x1b``. Tabs and ends of lines stay.
+    """Make ``text`` safe for a terminal by escaping control characters, such as ``\\x1b``. Tabs and newlines are kept.
 
-    So are bytes that are no UTF-8, and characters that turn the direction of writing and so hide what stands beside them.
+    Invalid bytes are also escaped, as are bidirectional overrides, which can hide adjacent text.
     """
     if text.isascii() and text.isprintable():
         return text
@@ -68,7 +68,7 @@ def visible(text: str) -> str:
 
 
 def in_one_line(text: str) -> str:
-    """Return ``text`` as a part of a line: tabs and ends of lines are written out too, blanks at its ends are gone."""
+    """Like ``visible``, but also escape tabs and newlines, and strip surrounding whitespace."""
     return re.sub(r"[\t\n]", lambda match: written_out(match[0]), visible(text.strip()))
 
 

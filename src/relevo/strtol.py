@@ -1,7 +1,6 @@
-"""Numbers as strtol(3) with base 0 reads them: decimal, octal with a leading 0, hexadecimal with a leading 0x.
+"""Parses numbers as strtol(3) does with base 0: decimal, octal with a leading 0, hexadecimal with a leading 0x.
 
-keepalived reads the numbers of ``~SEQ`` and of tracked files like this. ``int`` with base 0 refuses a leading 0, and text behind
-a number.
+keepalived parses ``~SEQ`` and tracked files this way. ``int`` with base 0 rejects a leading 0 and trailing text.
 """
 
 from __future__ import annotations
@@ -13,9 +12,9 @@ _NUMBER: Final = r"[ \t\n\v\f\r]*([+-]?)(0[xX][0-9a-fA-F]+|0[0-7]*|[1-9][0-9]*)"
 
 
 def strtol(text: str) -> tuple[int, str] | None:
-    """Return the number at the beginning of ``text`` and what follows it; ``None`` if there is none.
+    """Return the number at the start of ``text`` and the remaining text; ``None`` if there is no number.
 
-    ``08`` is 0, followed by ``8``: that is no octal digit.
+    ``08`` is 0 followed by ``8``, which is not an octal digit.
     """
     match = re.match(_NUMBER, text)
     if match is None:

@@ -1,1 +1,1 @@
-"""Requests and answers of the control socket: schema, server and client."""
+"""The control socket protocol: schema, server and client."""

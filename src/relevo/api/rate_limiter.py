@@ -1,4 +1,4 @@
-"""The limit on how fast the daemon accepts clients and answers requests, of the control socket and of the web worker."""
+"""Rate limiting of connections and requests, for the control socket and the web process."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ import asyncio
 from typing import Final
 
 RATE: Final = 50.0
-"""Turns a second, in the long run. A client and its answer cost the supervisor a millisecond."""
+"""Sustained rate in tokens per second. One connection and its response cost the supervisor about a millisecond."""
 BURST: Final = 100
-"""Turns that are not delayed after a time of quiet."""
+"""Number of tokens available without delay after an idle period."""
 
 
 class Turns:
-    """A token bucket that delays callers instead of refusing them, and serves them in the order in which they come."""
+    """A token bucket that delays callers instead of rejecting them, and serves them in arrival order."""
 
     def __init__(self) -> None:
-        self._due_at = 0.0  # the time of the latest turn; it lies in the past while a burst is left
+        self._due_at = 0.0  # time of the latest token; in the past while burst capacity remains
         self._queue = asyncio.Lock()
 
     async def take(self) -> None:
-        """Return when it is the caller's turn."""
+        """Wait for a token."""
         loop = asyncio.get_running_loop()
         async with self._queue:
             self._due_at = max(self._due_at, loop.time() - BURST / RATE) + 1 / RATE

@@ -1,14 +1,13 @@
-"""Requests to the daemon, and their answers.
+"""Requests to the daemon, and their responses.
 
-A request is a JSON object on one line; ``command`` names it. The answer is a JSON object on one line too: of the type in
-brackets after the request, or a ``RequestRefusal``. Times ending in ``_at`` are Unix seconds.
+A request is a JSON object on one line, identified by ``command``. The response is also a JSON object on one line: either the type
+in brackets after the request's base class, or a ``RequestRefusal``. Times ending in ``_at`` are Unix seconds.
 
-Programs written against a release must keep working, so names here are only added, and a new field has a default. A command is
-the ``tag`` of its class. Answers that the HTTP API returns keep their
-class names too, because the OpenAPI document has them.
+Existing clients must keep working, so names are only ever added, and a new field has a default. A command is the ``tag`` of its
+class. Responses that the HTTP API returns also keep their class names, which appear in the OpenAPI document.
 
-A new command needs a class, a place in ``Request``, and a handler in ``daemon.control.requests``. Add it to ``changes`` if it
-changes something, to ``_LONG`` if it is slow, and to ``daemon.web.component`` if the web worker may send it.
+A new command needs a class, an entry in ``Request``, and a handler in ``daemon.control.requests``. Add it to ``changes`` if it
+modifies state, to ``_LONG`` if it is slow, and to ``daemon.web.component`` if the web process may send it.
 """
 
 from __future__ import annotations
@@ -36,99 +35,99 @@ _ERRORS: Final = {error.kind: error for error in (ControlError, UnknownName, NoA
 
 
 class RequestRefusal(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Answer to a request that failed, with the reason. ``kind`` is that of a ``ControlError``; releases may have others."""
+    """Response to a failed request. ``error`` is the message; ``kind`` is the error type, and later releases may add types."""
 
     error: str = ""
     kind: str = ""
 
     @classmethod
     def of(cls, error: RelevoError) -> RequestRefusal:
-        """Return the answer that tells a client of an error."""
+        """Convert an error to a response."""
         reason = f"{error} ({error.hint})" if error.hint else str(error)
         return cls(reason, error.kind if isinstance(error, ControlError) else "")
 
     def as_error(self) -> ControlError:
-        """Return the error that the daemon had."""
+        """Convert the response back to the error that the daemon raised."""
         return _ERRORS.get(self.kind, ControlError)(self.error)
 
 
 class _Request(msgspec.Struct, Generic[A], frozen=True, kw_only=True, tag_field="command"):
-    """A request with an answer of type ``A``. ``by`` says who asks, for the log; the daemon adds the user to it."""
+    """A request with a response of type ``A``. ``by`` identifies the caller in the log; the daemon adds the caller's UID."""
 
     by: str = ""
 
 
 class Status(_Request[Snapshot], frozen=True, tag="status"):
-    """Return the state of the daemon, as it was at most ``age_s`` ago."""
+    """Return a snapshot of the daemon's state that is at most ``age_s`` seconds old."""
 
     age_s: float = 0.0
 
 
 class Done(msgspec.Struct, frozen=True):
-    """Answer to a request without a result."""
+    """Response to a successful request that has no result."""
 
     done: bool = True
-    """Always true: a request that fails has another answer."""
+    """Always true; a failed request returns an error response instead."""
 
 
 class WentBack(msgspec.Struct, frozen=True):
-    """The former configuration, which is in use again."""
+    """Details of the previous configuration, which a rollback has made active again."""
 
     used_at: float
-    """When it first came into use."""
+    """When the restored configuration was first loaded."""
     copy: str
-    """A copy of its main file."""
+    """Path of a saved copy of the restored configuration's main file."""
     file: str
-    """The daemon's file. It is as it was, and the next reload or restart reads it."""
+    """Path of the daemon's configuration file. A rollback does not modify it, so the next reload or restart loads it."""
 
 
 class Reloaded(msgspec.Struct, frozen=True):
-    """What a reload did."""
+    """Result of a reload."""
 
     steps: list[Step] = []
-    """What was done, in order."""
+    """Operations performed, in order."""
     problems: list[str] = []
-    """What went wrong in doing it."""
+    """Errors that occurred while the configuration was applied."""
     changes: list[Difference] | None = None
-    """What the file says differently. A former release does not say it, nor its ``findings``."""
+    """Differences from the previous configuration. Older releases send neither this field nor ``findings``."""
     findings: list[str] = []
-    """What is wrong with the file, or worth a note."""
+    """Errors, warnings and notes about the configuration file."""
     went_back: WentBack | None = None
-    """After ``reloadformer``."""
+    """Details of the restored configuration; set only after a rollback (``reloadformer``)."""
 
 
 class Reload(_Request[Reloaded], frozen=True, tag="reload"):
-    """Read the configuration file again. A file with fatal findings changes nothing and is refused."""
+    """Reload the configuration file. A file with fatal errors is rejected, and nothing changes."""
 
 
 class ReloadFormer(_Request[Reloaded], frozen=True, tag="reloadformer"):
-    """Use the configuration that was in use before the present one. The file stays as it is.
+    """Roll back to the previously active configuration. The configuration file is not modified.
 
-    A command of its own: a former release would skip a field of ``reload`` that it does not know, and read the file.
+    This is a separate command because an older daemon would ignore an unknown field of ``reload`` and load the file.
     """
 
 
 class ReloadPlan(msgspec.Struct, frozen=True):
-    """What a reload would do now."""
+    """Result of a dry run of a reload."""
 
     refused: str = ""
-    """Why the file would be refused; empty if it would not."""
+    """Why the file would be rejected; empty if it would be accepted."""
     changes: list[Difference] = []
-    """What the file says differently."""
+    """Differences from the active configuration."""
     steps: list[Step] = []
-    """What would be done, in order."""
+    """Operations that would be performed, in order."""
     problems: list[str] = []
-    """Why steps may be missing."""
+    """Reasons why the list of operations may be incomplete."""
     findings: list[str] = []
-    """What is wrong with the file, or worth a note."""
+    """Errors, warnings and notes about the configuration file."""
     consequences: list[Consequence] | None = None
-    """What the changes mean for clients. A former release does not say it, nor its ``findings``."""
+    """Predicted client impact of the changes. Older releases send neither this field nor ``findings``."""
 
 
 class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):
-    """Return what a reload would do if the configuration file were ``file`` (empty: the daemon's own). Nothing changes.
+    """Perform a dry run of a reload with ``file`` (empty: the daemon's configuration file). Nothing is changed.
 
-    With ``former`` it is the plan of ``reloadformer``. With ``ask_checks``, new and changed checks are asked once.
+    With ``former``, plan a rollback (``reloadformer``) instead. With ``ask_checks``, run each new or changed health check once.
     """
 
     file: str = ""
@@ -137,7 +136,7 @@ class Plan(_Request[ReloadPlan], frozen=True, tag="plan"):
 
 
 class Stop(_Request[Done], frozen=True, tag="stop"):
-    """Stop gracefully. The answer comes when the stop begins."""
+    """Stop the daemon gracefully. The response is sent when the shutdown begins."""
 
     plane: PlaneAtStop = PlaneAtStop.REMOVE
 
@@ -153,16 +152,16 @@ class Plane(_Request[PlaneName], frozen=True, tag="plane"):
 
 
 class ConnectionList(msgspec.Struct, frozen=True):
-    """Connections of the data plane."""
+    """Connections in the data plane."""
 
     total: int = 0
-    """How many match, or were dropped."""
+    """Number of connections that match the filter, or that were dropped."""
     connections: list[Connection] = []
-    """The first of them, up to the limit."""
+    """Matching connections, up to the requested limit."""
 
 
 class Connections(_Request[ConnectionList], frozen=True, tag="connections"):
-    """List the connections that match, at most ``limit`` (0: all), or drop them."""
+    """List at most ``limit`` matching connections (0: all), or with ``drop`` terminate them."""
 
     filter: ConnectionFilter = ConnectionFilter()
     limit: int = 0
@@ -170,9 +169,9 @@ class Connections(_Request[ConnectionList], frozen=True, tag="connections"):
 
 
 class Access(_Request[Listings], frozen=True, tag="access"):
-    """Deny addresses and prefixes, let them in always, or list them no longer; return what is listed, at most ``limit`` prefixes.
+    """Add prefixes to the ``deny`` or ``allow`` list, or ``forget`` them; return at most ``limit`` entries of the lists.
 
-    If one of them is no address or prefix, nothing is changed.
+    If any value is not a valid address or prefix, nothing is changed.
     """
 
     deny: list[str] = []
@@ -182,45 +181,45 @@ class Access(_Request[Listings], frozen=True, tag="access"):
 
 
 class TraceReport(msgspec.Struct, frozen=True):
-    """Where a connection would go."""
+    """Result of tracing a hypothetical connection."""
 
     trace: PlaneTrace
-    """Where it would go."""
+    """Where the data plane would send the connection."""
     service: ServiceState | None = None
-    """The state of its virtual server; ``None`` if there is none."""
+    """State of the matching virtual server; ``None`` if there is none."""
 
 
 class Trace(_Request[TraceReport], frozen=True, tag="trace"):
-    """Return which server a connection would get now, and why. Nothing is opened."""
+    """Return the real server that a new connection would be sent to, and why. No connection is opened."""
 
     flow: Flow
 
 
 class TableView(msgspec.Struct, frozen=True):
-    """The plane's table, with services of the configuration and manual ones."""
+    """The data plane's table, including both configured and manually added services."""
 
     services: list[ServiceState] = []
     settings: PlaneSettings = PlaneSettings()
 
 
 class TableAnswer(msgspec.Struct, frozen=True):
-    """Answer to ``Table``."""
+    """Response to a ``Table`` request."""
 
     refused: list[str] = []
-    """For each operation of the request, in order, why it was refused; an empty string if it succeeded."""
+    """For each requested operation, in order, why it was rejected; an empty string if it succeeded."""
     problem: str = ""
-    """Why the time-outs could not be set; empty if they were set, or if the request had none."""
+    """Why the timeouts could not be set; empty if they were set or not requested."""
     table: TableView | None = None
     """The table after the changes, if the request had ``show`` or zeroed counters."""
     kinds: list[str] = []
-    """For each entry of ``refused``, its kind, for programs. Later releases may add kinds; a former release sends none."""
+    """Machine-readable error type for each entry of ``refused``. Later releases may add types; older releases send none."""
 
 
 class Table(_Request[TableAnswer], frozen=True, tag="table"):
-    """Change the plane's table manually, and return it.
+    """Modify the data plane's table manually, and return it.
 
-    Operations come first, then time-outs, then zeroing of counters: of service ``zero``, or all with ``zero_all``. A reload
-    does not change services that were added manually.
+    Operations are applied first, then timeouts, then counters are reset: those of the service ``zero``, or all with ``zero_all``.
+    A reload does not change services that were added manually.
     """
 
     operations: list[Operation] = []
@@ -231,39 +230,41 @@ class Table(_Request[TableAnswer], frozen=True, tag="table"):
 
 
 class HandedOver(msgspec.Struct, frozen=True):
-    """Whether another node is master of the instance now."""
+    """Result of a planned failover."""
 
     handed_over: bool
-    """False after ``back``."""
+    """Whether another node is now master of the instance; false after a request with ``back``."""
 
 
 class Failover(_Request[HandedOver], frozen=True, tag="failover"):
-    """Sync all connections, then hand an instance over to another node; with ``back`` allow preemption by priority again."""
+    """Sync all connections, then fail an instance over to another node. With ``back``, allow preemption by priority again."""
 
     instance: str
     back: bool = False
 
 
 MAX_REASON: Final = 200
-"""Characters of a reason: a line of a terminal, or two."""
+"""Maximum length of an override's reason in characters: one or two terminal lines."""
 
 
 class ServersSet(msgspec.Struct, frozen=True):
-    """The orders that count after a request, ``ready`` ones too. One that was there before has its first time and person."""
+    """The overrides in effect after a request, including ``ready``. An unchanged override keeps its original time and user."""
 
     servers: list[ServerOrder] = []
-    """One for each server that was named."""
+    """One override for each server in the request."""
     not_kept: str = ""
-    """Why a restart would not know them, though it should: they count now, and are written when the disk takes them."""
+    """Why persistent overrides could not be saved; empty if they were. They apply now, and are saved once the disk is
+    writable.
+    """
 
 
 class Server(_Request[ServersSet], frozen=True, tag="server"):
-    """Say what a server does, whatever its checks say. It stays so until ``ready``, over reloads that keep the server.
+    """Override the state or weight of a real server, regardless of its health checks, until it is set to ``ready``.
 
-    ``service`` is a virtual server as logs name it, its address and port, its group, or ``all``; ``server`` an address with or
-    without a port, or several with commas between them: if one of them is unknown, nothing is changed. ``weight`` is for the mode
-    of that name. With ``keep`` it stays so over restarts too. ``reason`` is what people are told, at most ``MAX_REASON``
-    characters.
+    The override survives reloads that keep the server, and with ``keep`` also restarts. ``service`` is a virtual server's name as
+    in the log, its address and port, its group, or ``all``. ``server`` is an address with an optional port, or a comma-separated
+    list of them; if any is unknown, nothing is changed. ``weight`` applies to the mode of that name. ``reason`` is a note for
+    other operators, of at most ``MAX_REASON`` characters.
     """
 
     service: str
@@ -275,45 +276,46 @@ class Server(_Request[ServersSet], frozen=True, tag="server"):
 
 
 class TestAlert(_Request[Done], frozen=True, tag="testalert"):
-    """Send a mail that says only that mails arrive."""
+    """Send a test alert to verify delivery."""
 
-    __test__ = False  # pytest would take it for one
+    __test__ = False  # prevents collection by pytest
 
 
 class SyncReport(msgspec.Struct, frozen=True):
-    """Connection synchronisation as the plane does it."""
+    """State of connection sync in the data plane."""
 
     plane: str
     """The data plane in use."""
     taken_at: float
-    """When this was collected."""
+    """When this report was taken."""
     state: SyncState | None = None
-    """``None`` if the plane does not synchronise."""
+    """State of connection sync; ``None`` if the data plane does not synchronise connections."""
 
 
 class Sync(_Request[SyncReport], frozen=True, tag="sync"):
-    """Return the state of connection synchronisation, with counts of connections."""
+    """Return the state of connection sync, with connection counts."""
 
 
 class EventList(msgspec.Struct, frozen=True):
-    """What happened."""
+    """A list of events."""
 
     started_at: float
-    """When this daemon began to count."""
+    """Start time of the daemon run that the event numbers belong to."""
     events: list[Event] = []
     """The events, oldest first."""
 
 
 class Events(_Request[EventList], frozen=True, tag="events"):
-    """Return what happened: the last ``limit`` events, or with ``after`` the first ones that follow this number.
+    """Return the last ``limit`` events or, with ``after``, the first events that follow that number.
 
-    With ``wait_s`` the answer comes when there is one, or after this time, at most a minute.
+    With ``wait_s``, the response is delayed until an event occurs or that many seconds (at most 60) have passed.
 
-    Each daemon numbers its events from 1. So a client that sends ``after`` also sends the ``started_at`` of the answer that the
-    number came from. If the daemon has restarted since that answer, ``after`` is ignored and the oldest events come first.
+    Each daemon run numbers its events from 1. A client that sends ``after`` therefore also sends the ``started_at`` of the
+    response that the number came from. If the daemon has restarted since then, ``after`` is ignored and the oldest events are
+    returned.
 
-    Without ``after``, ``since_at`` and ``until_at`` leave out what happened at other times. With one of them the events that
-    former daemons have kept come first, with the number 0.
+    Without ``after``, ``since_at`` and ``until_at`` restrict the time range. If either is given, saved events of previous runs
+    come first, with the number 0.
     """
 
     after: int | None = None
@@ -325,21 +327,21 @@ class Events(_Request[EventList], frozen=True, tag="events"):
 
 
 class Recording(msgspec.Struct, frozen=True):
-    """What the node has heard and decided lately, as a file that ``relevo replay`` reads."""
+    """A recording of the node's recent inputs and decisions, in the format that ``relevo replay`` reads."""
 
     content: str
-    """The file: one JSON value a line, without secrets."""
+    """Content of the recording: one JSON value per line, with secrets removed."""
 
 
 class Record(_Request[Recording], frozen=True, tag="record"):
-    """Return a recording of the node: its last inputs, and what it has made of them."""
+    """Return a recording of the node's recent inputs and decisions."""
 
 
 class RateHistory(msgspec.Struct, frozen=True):
-    """Counters of the last hour. There are none where no ``web`` block wants them."""
+    """Traffic counter samples of the last hour. They are collected only if a ``web`` block is configured."""
 
     services: dict[str, list[Sample]] = {}
-    """Samples by virtual server (``TCP 192.0.2.1:80``), oldest first; the empty name has the sums."""
+    """Samples by virtual server (``TCP 192.0.2.1:80``), oldest first; the empty name holds the totals."""
 
 
 class Rates(_Request[RateHistory], frozen=True, tag="rates"):
@@ -367,18 +369,18 @@ Request = (
 )
 
 ANSWERS: Final = {request: get_args(request.__orig_bases__[0])[0] for request in get_args(Request)}
-"""The type of each request's answer, as its class names it: ``Snapshot`` for ``class Status(_Request[Snapshot])``."""
+"""The response type of each request, from its base class: ``Snapshot`` for ``class Status(_Request[Snapshot])``."""
 COMMANDS: Final = {request: str(request.__struct_config__.tag) for request in ANSWERS}
 """The ``command`` of each request."""
 
 ANSWER_S: Final = 5.0
-"""Seconds that a client waits for an ordinary answer."""
+"""Default response timeout in seconds."""
 CALL_S: Final = 30.0
-"""Seconds that a request to the plane, or a reload, may take: listing a million connections takes seconds."""
+"""Timeout in seconds for data plane requests and reloads: listing a million connections takes several seconds."""
 
 
 def changes(request: _Request[Any]) -> bool:
-    """Whether a request changes something: these are logged, with who asked."""
+    """Whether a request modifies state. Such requests are logged with the caller."""
     match request:
         case Connections(drop=drop):
             return drop
@@ -394,7 +396,7 @@ _LONG: Final = (Connections, Access, Trace, Table, Failover, Sync, Reload, Reloa
 
 
 def limit_s(request: _Request[Any]) -> float:
-    """Return how long the answer to a request may take, in seconds."""
+    """Return the response timeout for a request, in seconds."""
     if isinstance(request, Events):
         return ANSWER_S + request.wait_s
     return CALL_S if isinstance(request, _LONG) else ANSWER_S

@@ -1,9 +1,9 @@
 """The configuration as frozen values.
 
-The model has no files, no source positions and no running state. A unit is the last part of a name (``_s``: seconds).
+The model contains no files, source positions or runtime state. A name's suffix gives its unit (``_s``: seconds).
 
-A reload compares values, and changes only what differs. What means the same is therefore the same value, however it was written:
-addresses are in canonical text form, for example.
+A reload compares values and applies only the differences. Equivalent settings therefore have equal values, however they were
+written: addresses, for example, are stored in canonical text form.
 """
 
 from relevo.model.auth_hmac import AuthHmac, HmacKey, HmacMode

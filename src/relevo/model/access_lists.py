@@ -1,4 +1,4 @@
-"""Who is let in and who is not: addresses and prefixes that an administrator denies, or always allows."""
+"""The deny and allow lists of client addresses and prefixes."""
 
 from __future__ import annotations
 
@@ -8,55 +8,55 @@ import msgspec
 
 
 class Access(enum.StrEnum):
-    """What is listed for a prefix; the longest one counts."""
+    """The action for a listed prefix. The longest matching prefix applies."""
 
     DENY = "deny"
-    """Its packets are dropped."""
+    """Packets from the prefix are dropped."""
     ALLOW = "allow"
-    """The shield lets its clients in."""
+    """Clients in the prefix bypass SYN flood protection."""
 
 
 class Listing(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A prefix, and what is listed for it."""
+    """An entry of the deny or allow list."""
 
     prefix: str
-    """The address or network."""
+    """Address or network of the entry."""
     access: Access
-    """What is listed for it."""
+    """Whether the prefix is denied or allowed."""
     packets: int = 0
-    """Packets without connection that this has decided on."""
+    """Number of packets that matched the entry and did not belong to an existing connection."""
     from_file: bool = False
-    """Whether it is in a file; a reload restores what files say."""
+    """Whether the entry comes from ``deny_file`` or ``allow_file``; a reload restores such entries."""
 
 
 class Ended(msgspec.Struct, frozen=True, kw_only=True):
-    """What a denial has ended."""
+    """Connections that were terminated by a new deny entry."""
 
     clients: int = 0
-    """Clients that had open connections."""
+    """Number of denied clients that had open connections."""
     connections: int = 0
-    """Their connections."""
+    """Number of connections terminated."""
 
 
 class Listings(msgspec.Struct, frozen=True, kw_only=True):
-    """What is listed."""
+    """Summary of the deny and allow lists."""
 
     denied: int = 0
-    """How many prefixes are denied."""
+    """Number of denied prefixes."""
     allowed: int = 0
-    """How many are always allowed."""
+    """Number of allowed prefixes."""
     first: tuple[Listing, ...] = ()
-    """Those with the most packets, up to the limit."""
+    """Entries with the highest packet counts, up to the requested limit."""
     everybody_denied: tuple[str, ...] = ()
-    """``IPv4``, ``IPv6``: the versions of which no client is let in."""
+    """IP versions (``IPv4``, ``IPv6``) for which all clients are denied."""
     widened: dict[str, str] = {}
-    """Prefixes of this request that have bits behind their length, and the network that each means."""
+    """Prefixes in the request that had host bits set, each mapped to the network that was used."""
     ended: Ended | None = None
-    """What this request has ended, if it denies something."""
+    """Connections that the request terminated; set only if it added deny entries."""
 
 
 class AccessChange(msgspec.Struct, frozen=True, kw_only=True):
-    """Prefixes to deny, to allow, and to list no longer."""
+    """Prefixes to deny, to allow, and to remove from the lists."""
 
     deny: tuple[str, ...] = ()
     allow: tuple[str, ...] = ()
@@ -67,7 +67,7 @@ class AccessChange(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AccessPart(msgspec.Struct, frozen=True, kw_only=True):
-    """Some lines of a file of prefixes, with one each. After the ``last`` ones, what only a former reading had is forgotten."""
+    """A chunk of a prefix file, one prefix per line. After the ``last`` chunk, entries no longer in the file are removed."""
 
     access: Access
     file: str
@@ -77,7 +77,7 @@ class AccessPart(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ListRead(msgspec.Struct, frozen=True):
-    """What a file had, as a line for the log, and what is wrong with its lines; both are empty before its last part."""
+    """Result of loading a prefix file: a summary for the log, and any invalid lines. Both are empty before the last chunk."""
 
     summary: str = ""
     mistakes: str = ""

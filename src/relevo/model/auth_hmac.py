@@ -1,4 +1,4 @@
-"""Signatures of adverts, in the terms of keepalived.conf(5), "auth_hmac"."""
+"""Signing of VRRP adverts (keepalived.conf(5), "auth_hmac")."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from relevo.model.secret import WithSecrets
 
 MIN_KEY: Final = 32
 MAX_KEY: Final = 64
-"""Bytes of a key: keepalived accepts no others."""
+"""Key length limits in bytes, as enforced by keepalived."""
 
 
 class HmacMode(enum.StrEnum):
-    """What a node does while signatures are being introduced; the values are the words of the keyword."""
+    """Signing mode, which allows a gradual rollout. The values are those of the keyword."""
 
     ENFORCE = "enforce"
     """Sign, and drop adverts without a signature."""
     PERMISSIVE = "permissive"
     """Sign, and accept adverts without a signature."""
     RECEIVE_ONLY = "receive-only"
-    """Do not sign yet, but verify the signatures of others."""
+    """Do not sign, but verify received signatures."""
 
 
 class HmacKey(WithSecrets, frozen=True):
-    """A key of 32 to 64 bytes. ``secret`` is empty if it is in ``file`` and that has not been read, or cannot be."""
+    """A key of 32 to 64 bytes. ``secret`` is empty if the key is in a ``file`` that is unreadable or has not been read yet."""
 
     secrets = ("secret",)
 
@@ -37,10 +37,10 @@ class HmacKey(WithSecrets, frozen=True):
 
 
 class AuthHmac(msgspec.Struct, frozen=True):
-    """The keys of an instance, and the number of the one that it signs with.
+    """The keys of an instance, and the number of the key used for signing.
 
-    ``time_window_s`` is the difference of clocks that is tolerated. With 0 the time does not count: an advert must only be signed
-    later than the last one of the same sender.
+    ``time_window_s`` is the tolerated clock skew. With 0, clocks are not compared: an advert only needs a later timestamp than
+    the previous one from the same sender.
     """
 
     keys: tuple[HmacKey, ...]
@@ -58,7 +58,7 @@ class AuthHmac(msgspec.Struct, frozen=True):
         return next((key.secret for key in self.keys if key.number == number), b"")
 
     def with_files(self, contents: Mapping[str, bytes]) -> AuthHmac:
-        """Return the same with the keys that are in files; ``contents`` are those files."""
+        """Return a copy with the keys loaded from files; ``contents`` maps each path to its content."""
         keys = (
             msgspec.structs.replace(key, secret=hmac_secret(contents[key.file])) if key.file in contents else key
             for key in self.keys
@@ -67,7 +67,7 @@ class AuthHmac(msgspec.Struct, frozen=True):
 
 
 def hmac_secret(text: bytes) -> bytes:
-    """Return the key that a text stands for: hexadecimal digits behind ``hex:``, else itself. Empty if it is no key."""
+    """Decode a key: hexadecimal after ``hex:``, otherwise the literal text. Return empty bytes if it is invalid."""
     key = text
     if text.startswith(b"hex:"):
         try:

@@ -1,6 +1,6 @@
-"""Sessions of Bidirectional Forwarding Detection with neighbours (RFC 5880; keepalived.conf(5), "bfd_instance").
+"""Bidirectional Forwarding Detection (BFD) sessions (RFC 5880; keepalived.conf(5), "bfd_instance").
 
-A neighbour that is missed after a quarter of a second:
+Example: detect the loss of a neighbour within 250 ms.
 
     bfd_instance uplink {
         neighbor_ip 192.0.2.1
@@ -15,11 +15,11 @@ import msgspec
 
 
 class BfdSession(msgspec.Struct, frozen=True, kw_only=True):
-    """A session with ``neighbour``: lost when as many packets as ``multiplier`` are missing.
+    """A BFD session with ``neighbour``. It goes down after ``multiplier`` consecutive packets are missed.
 
-    Packets are wanted every ``min_rx_s``, and sent every ``min_tx_s``, or ``idle_tx_s`` while the session is down. A
-    ``passive`` end waits for the other one. Packets have the time to live ``ttl``, and may have made ``max_hops``, any number
-    if that is negative. ``multihop`` sessions have a port of their own (RFC 5883).
+    Packets are expected every ``min_rx_s``, and sent every ``min_tx_s``, or every ``idle_tx_s`` while the session is down. A
+    ``passive`` session waits for the neighbour to start. Packets are sent with the TTL ``ttl``, and accepted after at most
+    ``max_hops`` hops (negative: no limit). ``multihop`` sessions use a separate port (RFC 5883).
     """
 
     name: str

@@ -1,6 +1,6 @@
 """Routes that BIRD, FRR or ExaBGP announces for this node (``bgp``). Relevo itself does not speak BGP.
 
-A prefix that is announced while its service has its quorum:
+Example: announce a prefix while its virtual server has quorum.
 
     bgp {
         daemon frr
@@ -24,14 +24,14 @@ import msgspec
 from relevo.model.script import Script
 
 Community = tuple[int, ...]
-"""Two numbers, or three of a large community (RFC 1997, RFC 8092)."""
+"""Two numbers, or three for a large community (RFC 1997, RFC 8092)."""
 
 GRACEFUL_SHUTDOWN: Community = (65535, 0)
-"""Neighbours that heed it prefer every other way (RFC 8326)."""
+"""Neighbours that honour this community prefer any other path (RFC 8326)."""
 
 
 class RoutingDaemon(enum.StrEnum):
-    """The program that speaks BGP."""
+    """The routing daemon that runs the BGP sessions."""
 
     BIRD = "bird"
     FRR = "frr"
@@ -39,19 +39,19 @@ class RoutingDaemon(enum.StrEnum):
 
 
 FOLDER: Final = "/run/relevo-bgp"
-"""Where programs of other users find what is for them."""
+"""Directory for files and sockets shared with routing daemons, which run as other users."""
 CONTROLS: Final = {
     RoutingDaemon.BIRD: "/run/bird/bird.ctl",
     RoutingDaemon.FRR: "/run/frr",
     RoutingDaemon.EXABGP: f"{FOLDER}/exabgp.sock",
 }
-"""The control socket of each program, or the folder of its sockets, where a file names none."""
+"""Default control socket, or socket directory, of each routing daemon."""
 
 
 class BgpRoute(msgspec.Struct, frozen=True, order=True):
-    """A prefix with its attributes. ``prepended`` are AS numbers that make its path longer; ``med`` ``None`` is not sent.
+    """A prefix and its attributes. ``prepended`` lists AS numbers for path prepending; a ``med`` of ``None`` is not sent.
 
-    Communities are in ascending order, as their order means nothing.
+    Communities are sorted, because their order is not significant.
     """
 
     prefix: str
@@ -61,24 +61,24 @@ class BgpRoute(msgspec.Struct, frozen=True, order=True):
 
     @property
     def is_ipv6(self) -> bool:
-        """Whether the prefix is one of IPv6."""
+        """Whether the prefix is IPv6."""
         return ":" in self.prefix
 
     def marked(self) -> BgpRoute:
-        """Return the same route for a node that is about to leave."""
+        """Return a copy of the route with the GRACEFUL_SHUTDOWN community added."""
         return msgspec.structs.replace(self, communities=tuple(sorted({*self.communities, GRACEFUL_SHUTDOWN})))
 
     def covers(self, address: str) -> bool:
         """Whether an address lies in the prefix."""
-        from ipaddress import ip_address, ip_network  # each command loads this page, and few have a prefix to compare
+        from ipaddress import ip_address, ip_network  # lazy import: every command loads this module
 
         return ip_address(address) in ip_network(self.prefix)
 
 
 class Announcement(msgspec.Struct, frozen=True):
-    """A route that is announced while all ``services`` have their quorum, or one of them is enough (``any_service``).
+    """A route that is announced while all ``services`` have quorum or, with ``any_service``, while at least one has.
 
-    ``services`` are names of virtual servers: those with an address in the prefix.
+    ``services`` are the names of the virtual servers that have an address in the prefix.
     """
 
     route: BgpRoute
@@ -87,14 +87,14 @@ class Announcement(msgspec.Struct, frozen=True):
 
 
 class Bgp(msgspec.Struct, frozen=True, kw_only=True):
-    """What is announced, and by which program. ``control`` is its socket, or the folder of its sockets.
+    """The routes to announce, and the routing daemon. ``control`` is its control socket or socket directory.
 
-    BIRD reads the routes from ``file``. A node that leaves marks its routes for ``drain_time_s`` at the most before it withdraws
-    them, and gives up its addresses when no more traffic comes, or after the same time again. ``notify`` is run with ROUTE, the
-    prefix, ANNOUNCED or WITHDRAWN, and the reason.
+    BIRD reads the routes from ``file``. A stopping node marks its routes for graceful shutdown for at most ``drain_time_s`` and
+    then withdraws them. It releases its addresses when traffic stops, or after another ``drain_time_s``. ``notify`` is run with
+    the arguments ROUTE, the prefix, ANNOUNCED or WITHDRAWN, and the reason.
 
-    All ``directors`` announce the same, and compare their virtual servers in messages that are signed with ``key_file``. One that
-    differs from most announces nothing, unless ``announce_differing``.
+    All ``directors`` announce the same routes, and compare their virtual servers in messages signed with ``key_file``. A node
+    that differs from the majority announces nothing, unless ``announce_differing`` is set.
     """
 
     daemon: RoutingDaemon = RoutingDaemon.BIRD

@@ -1,4 +1,4 @@
-"""What somebody who has to renew a certificate wants to know of it."""
+"""Identity and validity period of a TLS certificate."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import msgspec
 
 
 class Certificate(msgspec.Struct, frozen=True, kw_only=True, weakref=True):
-    """A certificate, and when it is valid."""
+    """A TLS certificate and its validity period."""
 
     name: str
-    """The first host name that it is for; of one that this node has itself, the file."""
+    """First host name in the certificate; for a local certificate, the path of its file."""
     fingerprint_sha256: str
-    """What it is known by, in lower-case hexadecimal."""
+    """SHA-256 fingerprint, in lower-case hexadecimal."""
     begins_at: float
-    """From when on it is valid."""
+    """Start of the validity period."""
     ends_at: float
-    """Until when it is valid."""
+    """Expiry time."""

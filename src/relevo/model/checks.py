@@ -1,6 +1,6 @@
-"""Health checks of real servers, after the cascade virtual server → real server → checker is applied.
+"""Health checks of real servers, with inheritance resolved (virtual server → real server → checker).
 
-A page that is asked for every ten seconds:
+Example: request a URL every ten seconds.
 
     virtual_server 192.0.2.80 80 {
         protocol TCP
@@ -15,8 +15,8 @@ A page that is asked for every ten seconds:
         }
     }
 
-A new kind of check is a model here, in one of the unions at the end, and a keyword block in ``config/services/checkers``, which
-registers itself. One that asks over the network has an exchange in ``probes``; the supervisor runs scripts and reads files.
+A new check type needs a class here, an entry in one of the unions below, and a self-registering keyword block in
+``config/services/checkers``. A network check also needs a protocol in ``probes``; the supervisor runs scripts and reads files.
 """
 
 from __future__ import annotations
@@ -30,18 +30,19 @@ from relevo.model.script import Script
 from relevo.model.trackers import TrackerKind
 
 SUCCESS: Final = (200, 299)
-"""Status codes of HTTP that pass if the file names none (RFC 9110 §15.3)."""
+"""HTTP status codes that pass by default (RFC 9110 §15.3)."""
 BANNING: Final = {22: "PerSourcePenalties", 3306: "max_connect_errors"}
-"""Ports of servers that by default ban an address whose connections end without a login, with the name of that setting: OpenSSH
-from 9.8 on (sshd_config(5)), MySQL and MariaDB."""
+"""Ports of servers that by default ban clients that disconnect without logging in, with the name of the responsible setting:
+OpenSSH 9.8 and later (sshd_config(5)), MySQL and MariaDB.
+"""
 
 
 class CheckTiming(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """When a check runs and how much failure it tolerates (keepalived.conf(5), "real server checkers").
+    """The schedule and failure tolerance of a check (keepalived.conf(5), "real server checkers").
 
-    A server is taken out of service after ``retry`` + 1 failures ``delay_before_retry_s`` apart. The first success brings it
-    back. ``warmup_s`` bounds the random delay of the first check. With ``log_all_failures`` each failure has a log line, not
-    only the first of a row and the last.
+    A server is taken out of service after ``retry`` + 1 failures, ``delay_before_retry_s`` apart, and returns at the first
+    success. ``warmup_s`` limits the random delay before the first check. With ``log_all_failures``, every failure is logged, not
+    only the first and last of a series.
     """
 
     delay_loop_s: float
@@ -52,12 +53,12 @@ class CheckTiming(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     log_all_failures: bool = False
 
     def silent_s(self, limit_s: float) -> float:
-        """Return the seconds after which a silent server is out of service at the latest; an answer may take ``limit_s``."""
+        """Return the maximum time in seconds to mark an unresponsive server down, given a timeout of ``limit_s``."""
         return self.delay_loop_s + limit_s + self.retry * (self.delay_before_retry_s + limit_s)
 
 
 class AnyCheck(msgspec.Struct, frozen=True, kw_only=True):
-    """What log lines and other parts of the program ask of every check."""
+    """Base class with the properties that all checks provide."""
 
     @property
     def name(self) -> str:
@@ -66,20 +67,21 @@ class AnyCheck(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def attempt(self) -> str:
-        """What was tried, in the words of keepalived's log lines: ``TCP connection to [10.0.0.1]:tcp:80 failed``."""
+        """The check's description in keepalived's log lines: ``TCP connection to [10.0.0.1]:tcp:80 failed``."""
         return self.name
 
     @property
     def limit_s(self) -> float:
-        """The longest time that the check takes: 0 if it waits for nobody."""
+        """Maximum duration of the check; 0 if it completes immediately."""
         return 0.0
 
 
 class NetworkCheck(AnyCheck, frozen=True, kw_only=True, gc=False):
-    """What the checks that ask over the network have in common.
+    """Base class of checks that connect over the network.
 
-    They go to ``connect``, from ``bind`` and by the interface ``device`` if given, with the mark ``fwmark`` (0: none), and begin
-    with the header of this ``proxy_protocol`` (0: none). ``connect_timeout_s`` limits the connection and the whole conversation.
+    A check connects to ``connect``, optionally from ``bind`` and through the interface ``device``, with the firewall mark
+    ``fwmark`` (0: none). It first sends a header of version ``proxy_protocol`` (0: none). ``connect_timeout_s`` limits the
+    connection and the whole exchange.
     """
 
     timing: CheckTiming
@@ -96,7 +98,7 @@ class NetworkCheck(AnyCheck, frozen=True, kw_only=True, gc=False):
 
     @property
     def target(self) -> str:
-        """What is asked."""
+        """The target of the check."""
         return str(self.connect)
 
 
@@ -117,11 +119,11 @@ REGEX_OPTIONS: Final = (
 
 
 class Url(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """One page that an HTTP check requests.
+    """One URL that an HTTP check requests.
 
     ``status_codes`` are inclusive ranges; ``digest`` is the MD5 of the body in lower-case hexadecimal, or empty. The body must
-    match the expression ``regex`` of PCRE2, or with ``regex_no_match`` must not, from the byte ``regex_min_offset`` on; the match
-    begins before ``regex_max_offset``, unless that is 0. ``regex_options`` are names of pcre2api(3) in lower case.
+    match the PCRE2 pattern ``regex`` (with ``regex_no_match``: must not match) at or after byte ``regex_min_offset``. The match
+    must start before ``regex_max_offset``, unless that is 0. ``regex_options`` are pcre2api(3) option names in lower case.
     """
 
     path: str
@@ -136,10 +138,10 @@ class Url(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class HttpCheck(NetworkCheck, frozen=True, kw_only=True, tag="HTTP_GET"):
-    """Up when every URL answers as declared; over TLS when ``tls`` (SSL_GET), with ``sni_name`` in the handshake if given.
+    """Up when every URL returns the expected response. With ``tls`` (SSL_GET), TLS is used, with ``sni_name`` as SNI if set.
 
-    ``enable_sni`` without a name sends that of the request. With ``verify`` the certificate must be valid, and of the name in
-    the handshake or request if there is one.
+    ``enable_sni`` without a name sends the request's host name. With ``verify``, the certificate must be valid and must match the
+    SNI or request host name, if there is one.
     """
 
     urls: tuple[Url, ...]
@@ -156,7 +158,7 @@ class HttpCheck(NetworkCheck, frozen=True, kw_only=True, tag="HTTP_GET"):
 
 
 class SmtpCheck(NetworkCheck, frozen=True, kw_only=True, tag="SMTP_CHECK"):
-    """Up when a mail server greets, accepts HELO with ``helo_name``, and answers QUIT."""
+    """Up when a mail server sends its greeting, accepts HELO with ``helo_name``, and replies to QUIT."""
 
     helo_name: str = "smtpchecker.keepalived.org"
 
@@ -164,7 +166,7 @@ class SmtpCheck(NetworkCheck, frozen=True, kw_only=True, tag="SMTP_CHECK"):
 RECORD_TYPES: Final = {
     "A": 1, "NS": 2, "CNAME": 5, "SOA": 6, "MX": 15, "TXT": 16, "AAAA": 28, "RRSIG": 46, "DNSKEY": 48,
 }  # fmt: skip
-"""Types of records that a name server can be asked for, by name."""
+"""DNS record types that can be queried, by name."""
 
 
 class DnsCheck(NetworkCheck, frozen=True, kw_only=True, tag="DNS_CHECK"):
@@ -175,9 +177,9 @@ class DnsCheck(NetworkCheck, frozen=True, kw_only=True, tag="DNS_CHECK"):
 
 
 class UdpCheck(NetworkCheck, frozen=True, kw_only=True, tag="UDP_CHECK"):
-    """Up unless a datagram with ``payload`` is refused; with ``require_reply``, when the answer has the declared bytes.
+    """Up unless a datagram with ``payload`` is refused; with ``require_reply``, up only if the expected reply arrives.
 
-    Of ``reply`` the bits that are set in ``ignored`` may differ. Only a declared reply has its length compared.
+    Bits that are set in ``ignored`` are not compared with ``reply``. The length is checked only if a reply is configured.
     """
 
     payload: bytes = bytes(range(32))
@@ -201,9 +203,9 @@ class PingCheck(NetworkCheck, frozen=True, kw_only=True, tag="PING_CHECK"):
 
 
 class AgentCheck(NetworkCheck, frozen=True, kw_only=True, tag="AGENT_CHECK"):
-    """An agent on the server says whether the server is up, and its weight; an agent that does not answer changes nothing.
+    """An agent on the server reports the server's status and weight. If the agent does not respond, nothing changes.
 
-    It is sent the line ``send``, unless that is empty.
+    The line ``send`` is sent to the agent, unless it is empty.
     """
 
     send: str = ""
@@ -212,7 +214,7 @@ class AgentCheck(NetworkCheck, frozen=True, kw_only=True, tag="AGENT_CHECK"):
 class MiscCheck(AnyCheck, frozen=True, kw_only=True, tag="MISC_CHECK"):
     """Up when ``script`` exits with status 0 within ``timeout_s``.
 
-    With ``dynamic``, from status 2 on the weight of the server becomes the status less two.
+    With ``dynamic``, an exit status of 2 or more sets the server's weight to the status minus 2.
     """
 
     timing: CheckTiming
@@ -230,18 +232,18 @@ class MiscCheck(AnyCheck, frozen=True, kw_only=True, tag="MISC_CHECK"):
 
     @property
     def target(self) -> str:
-        """What is asked."""
+        """The target of the check."""
         return self.script.argv[0]
 
 
 FAULT_WEIGHT: Final = -(2**31)
-"""A file whose number times the weight is this or less takes its server out of service."""
+"""A server is taken out of service if a file's value times the weight is at or below this value."""
 
 
 class FileCheck(AnyCheck, frozen=True, kw_only=True, tag="FILE_CHECK"):
-    """The number in ``track_file`` times ``weight`` is added to the server's weight, or with ``reverse`` subtracted.
+    """The value in ``track_file`` times ``weight`` is added to the server's weight, or subtracted with ``reverse``.
 
-    With weight 0 the server is down while the number is not 0, or with ``reverse`` while it is. It is compared when it changes.
+    With weight 0, the server is down while the value is non-zero (with ``reverse``: zero). The value is evaluated on each change.
     """
 
     track_file: str
@@ -254,17 +256,17 @@ class FileCheck(AnyCheck, frozen=True, kw_only=True, tag="FILE_CHECK"):
 
     @property
     def target(self) -> str:
-        """What is asked."""
+        """The target of the check."""
         return self.track_file
 
     @property
     def source(self) -> tuple[TrackerKind, str]:
-        """The tracker whose value decides."""
+        """The tracker that provides the result."""
         return TrackerKind.FILE, self.track_file
 
     @property
     def timing(self) -> CheckTiming:
-        """When it runs: never by a clock, and the first result counts."""
+        """The check is event-driven, without a timer or retries."""
         return NEVER
 
 
@@ -280,24 +282,24 @@ class BfdCheck(AnyCheck, frozen=True, kw_only=True, tag="BFD_CHECK"):
 
     @property
     def target(self) -> str:
-        """What is asked."""
+        """The target of the check."""
         return self.session
 
     @property
     def source(self) -> tuple[TrackerKind, str]:
-        """The tracker whose value decides."""
+        """The tracker that provides the result."""
         return TrackerKind.BFD, self.session
 
     @property
     def timing(self) -> CheckTiming:
-        """When it runs: never by a clock, and the first result counts."""
+        """The check is event-driven, without a timer or retries."""
         return msgspec.structs.replace(NEVER, alpha=self.alpha)
 
 
 NEVER: Final = CheckTiming(delay_loop_s=0.0, retry=0, delay_before_retry_s=0.0, warmup_s=0.0, alpha=False)
 
 AskedCheck = TcpCheck | HttpCheck | SmtpCheck | DnsCheck | UdpCheck | PingCheck | AgentCheck
-"""The checks that ask the server over the network."""
+"""Checks that probe the server over the network."""
 ObservedCheck = FileCheck | BfdCheck
 """The checks whose results are the values of trackers."""
 Check = AskedCheck | MiscCheck | ObservedCheck

@@ -1,15 +1,15 @@
-"""What is wrong, as long as it lasts. Status, health, metrics, dashboard, events, alerts and other directors all show these.
+"""Active problems, as shown in status, health, metrics, the dashboard, events and alerts, and as sent to peers.
 
-    CRITICAL VI_1 may have two masters: 192.0.2.2 is master too, for 12 s
-    level    subject, and kind          why                      since_at
-      relevo explain VI_1    # let VRRP pass every firewall and switch between them
+    CRITICAL VI_1 may have two masters (split brain): 192.0.2.2 is also master, for 12 s
+    level    subject and kind                         why                       since_at
+      relevo explain VI_1    # allow VRRP (IP protocol 112) between the nodes
       ask                      advice
 
-Critical is what clients feel, and nothing else: exit statuses, alerts and the status of ``/health`` follow from the level, and
-wake somebody at night.
+Only problems that affect clients are critical: the level determines exit statuses, alerts and the status of ``/health``, and so
+may page an operator.
 
-A condition has one of two origins. What the state of the node shows, ``observe.health`` reads from the snapshot. All the rest is
-held by whoever finds it out (``fsm.reporting.Hold``), and kept in the supervisor's ``node.problem_registry``.
+A problem has one of two origins. ``observe.health`` derives some from the snapshot. All others are raised by the component that
+detects them (``fsm.reporting.Hold``), and stored in the supervisor's ``node.problem_registry``.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from relevo.model.reason import Reason, Why, in_words
 
 
 class Condition(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that is not as configured."""
+    """An active problem: something on the node is not working as configured."""
 
     level: Level
-    """Critical if clients feel it."""
+    """Severity of the problem; critical if it affects clients."""
     kind: Kind
-    """What is wrong."""
+    """Type of problem."""
     subject: str
-    """With what: an instance, a virtual server, a file, a keyword."""
+    """Affected object, such as a VRRP instance, virtual server, file or keyword."""
     reason: str = ""
-    """Why, in words for people."""
+    """Human-readable cause of the problem."""
     why: Reason | UnsetType = UNSET
-    """The reason as a value."""
+    """Machine-readable form of ``reason``."""
     since_at: float | None = None
-    """Since when; ``None`` if nobody knows."""
+    """When the problem started; ``None`` if unknown."""
     ask: str = ""
-    """The command that says more."""
+    """Command that shows more detail."""
     advice: str = ""
-    """What to do about it, in words for people."""
+    """Suggested remedy; may be empty."""
     others: tuple[str, ...] = ()
-    """Further subjects that have the same condition by the same cause."""
+    """Other subjects that have the same problem with the same cause."""
 
     @classmethod
     def of(
@@ -54,7 +54,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
         since_at: float | None = None,
         ask: str = "",
     ) -> Condition:
-        """Return a condition with its reason both as a value and in words. A text is somebody else's words."""
+        """Create a problem with both forms of its reason. A string is wrapped as free text."""
         value = in_words(why) if isinstance(why, str) else why or UNSET
         reason = str(why or "")
         return cls(
@@ -63,12 +63,12 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def subjects(self) -> tuple[str, ...]:
-        """Everything that has it."""
+        """All affected subjects."""
         return (self.subject, *self.others)
 
     @property
     def predicate(self) -> Reason:
-        """What follows the subject in a sentence: what is the matter, with how many, and why."""
+        """The description that follows the subject: the kind, the number of subjects affected, and the reason."""
         matter = Reason(self.kind.value)
         if self.others:
             matter = Reason(Why.IN_ALL, (matter, str(len(self.subjects))))
@@ -76,7 +76,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def sentence(self) -> Reason:
-        """The whole of it."""
+        """The full description, including the subject."""
         return Reason(Why.WHO, (self.subject, self.predicate))
 
     def __str__(self) -> str:

@@ -23,9 +23,9 @@ from relevo.model.web import Web
 
 
 class Mail(WithSecrets, frozen=True, kw_only=True):
-    """Recipients of alerts, and the mail server. ``security`` is ``none``, ``starttls`` or ``tls``.
+    """Alert recipients and the SMTP server. ``security`` is ``none``, ``starttls`` or ``tls``.
 
-    ``webhook`` is a URL that gets them too, or ``file:PATH`` with such a URL.
+    ``webhook`` is a URL that also receives the alerts, or ``file:PATH`` for a file that contains the URL.
     """
 
     secrets = ("webhook",)
@@ -42,7 +42,7 @@ class Mail(WithSecrets, frozen=True, kw_only=True):
 
 
 def is_url(url: str) -> bool:
-    """Whether a text is the URL of a server that speaks HTTP."""
+    """Whether a string is a valid HTTP or HTTPS URL."""
     from urllib.parse import urlsplit  # few configurations have a URL
 
     try:
@@ -54,11 +54,11 @@ def is_url(url: str) -> bool:
 
 
 class SyncDaemon(msgspec.Struct, frozen=True, kw_only=True):
-    """Connection synchronisation over ``interface``. VRRP ``instance`` decides the role; without one the node has both roles.
+    """Connection sync over ``interface``. The VRRP ``instance`` determines the role; without one, the node has both roles.
 
-    ``sync_id`` ``None`` means the instance's virtual router id. ``max_length`` 0 fits an Ethernet frame. With ``peers``,
-    messages go to those addresses instead of ``group``. The key in ``key_file`` authenticates messages; only Relevo's directors
-    understand them.
+    A ``sync_id`` of ``None`` means the instance's VRID. A ``max_length`` of 0 fits an Ethernet frame. With ``peers``, messages
+    are sent to those addresses instead of ``group``. The key in ``key_file`` authenticates messages, which only Relevo nodes can
+    then read.
     """
 
     interface: str
@@ -73,14 +73,14 @@ class SyncDaemon(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PlaneTimeouts(msgspec.Struct, frozen=True):
-    """Idle time-outs in seconds of TCP connections, of TCP after a FIN, and of UDP; 0 keeps the plane's default."""
+    """Idle timeouts in seconds for TCP, TCP after a FIN, and UDP; 0 keeps the data plane's default."""
 
     tcp_s: int = 0
     tcp_fin_s: int = 0
     udp_s: int = 0
 
     def in_place_of(self, former: PlaneTimeouts, usual: PlaneTimeouts) -> PlaneTimeouts:
-        """Return what to set after ``former``: a time-out that is no longer declared gets the ``usual`` one."""
+        """Return the timeouts to apply on reload: a timeout that is no longer configured is reset to ``usual``."""
         return PlaneTimeouts(
             tcp_s=self.tcp_s or (former.tcp_s and usual.tcp_s),
             tcp_fin_s=self.tcp_fin_s or (former.tcp_fin_s and usual.tcp_fin_s),
@@ -89,20 +89,20 @@ class PlaneTimeouts(msgspec.Struct, frozen=True):
 
 
 KERNEL_TIMEOUTS: Final = PlaneTimeouts(tcp_s=900, tcp_fin_s=120, udp_s=300)
-"""Those of IPVS unless others are set (ip_vs_proto_tcp.c, ip_vs_proto_udp.c)."""
+"""Default timeouts of IPVS (ip_vs_proto_tcp.c, ip_vs_proto_udp.c)."""
 
 
 class Firewall(msgspec.Struct, frozen=True):
-    """The nftables table of ``no_accept`` instances, its priority, and whether its rules count."""
+    """The nftables table for ``no_accept`` instances, its priority, and whether its rules have counters."""
 
     table: str = "relevo"
     priority: int = 101
-    """Behind IPVS and the ebpf plane, which take what is for a virtual server (keepalived: -1, which refuses that too)."""
+    """After IPVS and the ebpf data plane, so virtual server traffic is not dropped (keepalived uses -1, which drops it)."""
     counters: bool = False
 
 
 class DumpFiles(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the dumps of signals go: files, or folders with a slash at their end; empty for the run directory."""
+    """Destinations of signal-triggered dumps: files, or directories with a trailing slash; empty for the run directory."""
 
     state: str = ""
     stats: str = ""
@@ -110,7 +110,7 @@ class DumpFiles(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Directors(msgspec.Struct, frozen=True):
-    """Directors that tell each other what they have, this one too. Their messages are signed with the key in ``key_file``."""
+    """The nodes of the cluster, including this one. Their messages are signed with the key in ``key_file``."""
 
     addresses: tuple[str, ...] = ()
     key_file: str = ""
@@ -120,7 +120,7 @@ class Directors(msgspec.Struct, frozen=True):
 
 
 class GlobalDefs(msgspec.Struct, frozen=True, kw_only=True):
-    """``global_defs``: identity, alerts, limits and choices of the whole daemon."""
+    """``global_defs``: identity, alerts, limits and other daemon-wide settings."""
 
     router_id: str = ""
     mail: Mail = Mail()
@@ -155,7 +155,7 @@ class GlobalDefs(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LinkDelay(msgspec.Struct, frozen=True):
-    """How long an interface must be down or up before that counts."""
+    """How long an interface must stay down or up before the change takes effect."""
 
     interface: str
     down_s: float
@@ -163,7 +163,7 @@ class LinkDelay(msgspec.Struct, frozen=True):
 
 
 class StaticNetwork(msgspec.Struct, frozen=True, kw_only=True):
-    """Addresses, routes and rules that this node has while the daemon runs, whoever is master. Each address has a device."""
+    """Addresses, routes and rules that are installed while the daemon runs, in any VRRP state. Each address has a device."""
 
     addresses: tuple[VirtualAddress, ...] = ()
     routes: tuple[Route, ...] = ()
@@ -174,7 +174,7 @@ class StaticNetwork(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Configuration(msgspec.Struct, frozen=True, kw_only=True):
-    """All that a file says, with those that it includes. Two of them are compared at a reload."""
+    """The complete content of a configuration file and its includes. A reload compares two of these."""
 
     global_defs: GlobalDefs = GlobalDefs()
     vrrp_instances: tuple[VrrpInstance, ...] = ()
@@ -190,7 +190,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def directors(self) -> Directors:
-        """The directors that compare what they have: those that announce the same addresses, or those of ``global_defs``."""
+        """The cluster nodes: those of the ``bgp`` block if it lists any, otherwise those of ``global_defs``."""
         if self.bgp is not None and self.bgp.directors:
             return msgspec.structs.replace(self.global_defs.directors, addresses=self.bgp.directors, key_file=self.bgp.key_file)
         return self.global_defs.directors
@@ -204,18 +204,18 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
         return (server for service in self.virtual_servers for server in service.possible_servers)
 
     def key_files(self) -> tuple[str, ...]:
-        """Return the files in which the keys are for synchronisation, and for what directors tell each other."""
+        """Return the paths of the key files for connection sync and for messages between nodes."""
         daemon = self.global_defs.lvs_sync_daemon
         files = (daemon.key_file if daemon is not None else "", self.directors.key_file)
         return tuple(dict.fromkeys(filter(None, files)))
 
     def advert_key_files(self) -> tuple[str, ...]:
-        """Return the files in which the keys are that adverts are signed with."""
+        """Return the paths of the key files for signing adverts."""
         signing = [instance.auth_hmac for instance in self.vrrp_instances if instance.auth_hmac is not None]
-        return tuple({key.file: None for settings in signing for key in settings.keys if key.file})  # each once, in order
+        return tuple({key.file: None for settings in signing for key in settings.keys if key.file})  # deduplicated
 
     def with_advert_keys(self, contents: Mapping[str, bytes]) -> Configuration:
-        """Return the same with those keys; ``contents`` are the files."""
+        """Return a copy with the advert keys loaded; ``contents`` maps each path to its content."""
         if not contents:
             return self
         instances = tuple(

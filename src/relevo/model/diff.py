@@ -1,7 +1,7 @@
-"""What a reload changes, for every part of the program that handles one.
+"""Helpers for comparing configurations on reload.
 
-Instances, services and trackers are identified by name, and checks of a server by their kind and their number within that kind.
-A check whose settings change is therefore the same check.
+Instances, services and trackers are identified by name. A server's checks are identified by their type and their index within
+that type, so a check keeps its identity when its settings change.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from relevo.model.services import RealServer
 
 
 class Named(Protocol):
-    """A value that a reload finds again by its name."""
+    """A value that is identified by name across reloads."""
 
     @property
     def name(self) -> str: ...
@@ -27,7 +27,7 @@ T = TypeVar("T", bound=Named)
 
 
 class Changes(msgspec.Struct, Generic[T], frozen=True):
-    """Differences of two lists; ``changed`` has each value as it was and as it is. The order is that of the lists."""
+    """Differences between two lists, in list order; ``changed`` contains (old, new) pairs."""
 
     added: tuple[T, ...]
     removed: tuple[T, ...]
@@ -35,7 +35,7 @@ class Changes(msgspec.Struct, Generic[T], frozen=True):
 
 
 def changes(before: Iterable[T], after: Iterable[T]) -> Changes[T]:
-    """Compare two lists of values. If a list has a name twice, the last one counts."""
+    """Compare two lists of values. If a name occurs twice in a list, the last value is used."""
     former = {value.name: value for value in before}
     present = {value.name: value for value in after}
     return Changes(
@@ -51,13 +51,13 @@ def changed_fields(before: msgspec.Struct, after: msgspec.Struct) -> frozenset[s
 
 
 class CheckName(NamedTuple):
-    """What a reload finds a check of a server by: the keyword of its kind, and its number within that kind."""
+    """Identifies a server's check across reloads: its type keyword, and its index within that type."""
 
     kind: str
     number: int
 
 
-_name = lru_cache(CheckName)  # thousands of servers have checks of the same few names
+_name = lru_cache(CheckName)  # thousands of servers share a few check names
 
 
 def check_names(server: RealServer) -> list[tuple[CheckName, Check]]:

@@ -1,6 +1,6 @@
-"""Real servers that are not in the file: where a virtual server learns of them (``discover``).
+"""Service discovery: sources of real servers that are not listed in the configuration (``discover``).
 
-As many servers as DNS names:
+Example: use the servers from a DNS SRV record.
 
     virtual_server 192.0.2.80 80 {
         protocol TCP
@@ -22,11 +22,11 @@ from relevo.model.endpoint import Endpoint, Protocol
 from relevo.model.script import Script
 
 ANY: Endpoint = Endpoint("*")
-"""The address of the ``real_server`` that all discovered ones are made of."""
+"""Address of the ``real_server`` block that is the template for discovered servers."""
 
 
 class SourceKind(enum.StrEnum):
-    """Who is asked. The values are words of the configuration."""
+    """Type of discovery source. The values are those used in the configuration."""
 
     DNS = "dns"
     FILE = "file"
@@ -38,14 +38,14 @@ class SourceKind(enum.StrEnum):
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """One source. ``at`` is a name, a path or a URL, ``name`` what is asked for there.
+    """One discovery source. ``at`` is a DNS name, path or URL; ``name`` is the item to look up there.
 
-    Those that do not tell of a change are asked every ``every_s``; 0 is as usual: after 10 s, and names when their time to live
-    is over. ``token_file`` has what a server wants to see, ``authority`` the certificate that signed the server's. ``server`` is
-    a name server in place of this machine's.
+    Sources without change notification are polled every ``every_s`` seconds; 0 means the default of 10 s, or the TTL for DNS.
+    ``token_file`` contains the access token, and ``authority`` is the CA certificate for verifying the source. ``server``
+    overrides the host's DNS resolver.
 
-    Where a source names several ports, ``protocol`` is that of the virtual server, ``None`` for any, and ``port`` that of
-    ``real_server *``, 0 without one.
+    If a source lists several ports, they are selected by ``protocol`` (that of the virtual server, ``None`` for any) and ``port``
+    (that of ``real_server *``, 0 if it has none).
     """
 
     kind: SourceKind
@@ -64,14 +64,14 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Discovery(msgspec.Struct, frozen=True, kw_only=True):
-    """All sources of a virtual server. An answer that leaves more than ``max_leaving`` percent fewer servers is not believed."""
+    """All sources of a virtual server. A result that shrinks the server list by more than ``max_leaving`` percent is rejected."""
 
     sources: tuple[Source, ...]
     max_leaving: int = 50
 
 
 class FoundServer(msgspec.Struct, frozen=True, order=True):
-    """A server that a source names. Port 0 and weight ``None`` are those of the file."""
+    """A server listed by a source. With port 0 or weight ``None``, the configured value applies."""
 
     address: str
     port: int = 0
@@ -79,9 +79,9 @@ class FoundServer(msgspec.Struct, frozen=True, order=True):
 
 
 class PartialAnswer(msgspec.Struct, frozen=True):
-    """Servers that can be used, and what is wrong with the rest of an answer. Without servers it is one that may be right.
+    """The usable servers of a response, and the error in the rest. Without servers, it is an empty list that may be correct.
 
-    A ``remark`` names what is left out although nothing is wrong, such as a lock.
+    ``remark`` describes entries that were skipped without an error, such as a lock.
     """
 
     servers: tuple[FoundServer, ...]
@@ -90,18 +90,18 @@ class PartialAnswer(msgspec.Struct, frozen=True):
 
 
 Answer = tuple[FoundServer, ...] | PartialAnswer | str
-"""What a source says: all its servers, some of them, or why it names none."""
+"""The result of querying a source: all of its servers, some of them, or an error message."""
 
 
 def partly(servers: tuple[FoundServer, ...], problem: str) -> Answer:
-    """Return an answer with something wrong, if there is a ``problem``. Without a server it is no answer."""
+    """Return a result that includes ``problem``, if any. With a problem and no servers, return only the error."""
     if not problem:
         return servers
     return PartialAnswer(servers, problem) if servers else problem
 
 
 def remarked(answer: Answer, remark: str) -> Answer:
-    """Return an answer with a remark, if there is one and the answer has servers to go with."""
+    """Add a remark to a result, unless the remark is empty or the result is an error."""
     if not remark or isinstance(answer, str):
         return answer
     if isinstance(answer, PartialAnswer):

@@ -16,21 +16,21 @@ class Protocol(enum.StrEnum):
 
 
 class Endpoint(msgspec.Struct, frozen=True, order=True, gc=False):
-    """An address and a port.
+    """An IP address and a port.
 
-    There are tens of thousands of some values, this one among them. Frozen ones are never in a cycle, so that the garbage
-    collector need not look at them (``gc=False``): it took half the time of a snapshot.
+    Frozen values cannot form cycles, so those that exist in tens of thousands are excluded from garbage collection
+    (``gc=False``), which would otherwise take half the time of a snapshot.
     """
 
     address: str
-    """In canonical text form."""
+    """IP address in canonical text form."""
     port: int = 0
-    """0 means any."""
+    """Port number; 0 means any port."""
 
     def __str__(self) -> str:
         host = f"[{self.address}]" if ":" in self.address else self.address
         return f"{host}:{self.port}"
 
     def formatted(self, protocol: Protocol) -> str:
-        """Format the endpoint as keepalived's logs and mails do: ``[192.0.2.1]:tcp:80``."""
+        """Format the endpoint as in keepalived's logs and emails: ``[192.0.2.1]:tcp:80``."""
         return f"[{self.address}]:{protocol.lower()}:{self.port}"

@@ -1,4 +1,4 @@
-"""A network interface as the kernel shows it. The director observes these, and ``relevo check`` looks at them."""
+"""A network interface as reported by the kernel. Used by the VRRP process and by ``relevo check``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a reload does: its operations in order, and what it means for clients."""
+"""The plan of a reload: its ordered operations and their client impact."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from relevo.model.reason import Reason
 
 
 class Do(enum.StrEnum):
-    """Kinds of operations."""
+    """Type of reload operation."""
 
     ADD_ADDRESS = "add address"
     REMOVE_ADDRESS = "remove address"
@@ -44,32 +44,32 @@ class Step(msgspec.Struct, frozen=True):
     """One operation of a reload."""
 
     do: Do
-    """What is done."""
+    """Type of operation."""
     name: str
-    """To what."""
+    """Object that the operation applies to."""
     detail: str = ""
-    """What changes; may be empty."""
+    """Details of the change; may be empty."""
     breaks: str = ""
-    """What clients lose by it; empty if nothing is known of that."""
+    """How the operation disrupts clients; empty if no disruption is known."""
 
 
 class Certainty(enum.StrEnum):
-    """What is known of a change, the gravest first."""
+    """Whether a change affects clients. The values are ordered from most to least severe."""
 
     HAPPENS = "happens"
-    """Clients notice it."""
+    """The change affects clients."""
     NOT_KNOWN = "not known"
-    """It depends on what this node cannot see."""
+    """The impact depends on something that this node cannot observe."""
     HARMLESS = "harmless"
-    """It is known that clients lose nothing by it."""
+    """The change is known not to affect clients."""
 
 
 class Consequence(msgspec.Struct, frozen=True):
-    """What changes of a file mean for clients."""
+    """The predicted client impact of one or more configuration changes."""
 
     certainty: Certainty
-    """What is known of it."""
+    """Whether the changes affect clients."""
     subjects: tuple[str, ...]
-    """The settings, checks or files that it is said of."""
+    """Settings, checks or files that this impact applies to."""
     why: Reason
-    """What follows from them, or what that depends on."""
+    """Description of the impact, or of what it depends on."""

@@ -1,4 +1,4 @@
-"""How the daemon's processes run: names, scheduling, memory, files, and scripts around them."""
+"""Process settings of the daemon: names, scheduling, memory, files, and startup and shutdown scripts."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ import msgspec
 from relevo.model.script import Script
 
 DEFAULT_REALTIME_PRIORITY: Final = 1
-"""Of the director: the lowest one, above ordinary processes and not above other real-time processes."""
+"""Default for the VRRP process: the lowest real-time priority, above normal processes but no other real-time ones."""
 
 
 class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of one worker. ``None`` or an empty value leaves what the system gives.
+    """Settings of one worker. ``None`` or an empty value keeps the system default.
 
-    ``nice`` is -20..19, ``realtime_priority`` 1..99 (SCHED_RR), ``realtime_limit_us`` the CPU time between two waits.
+    ``nice`` is -20..19, ``realtime_priority`` is 1..99 (SCHED_RR), and ``realtime_limit_us`` limits CPU time without blocking.
     """
 
     name: str = ""
@@ -28,10 +28,10 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Processes(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of the supervisor and its workers; they are read at the start of each process.
+    """Settings of the supervisor and its workers; they are read when each process starts.
 
-    ``instance`` tells several daemons of a machine apart; with it, with ``use_pid_dir`` or in a network namespace, the PID files
-    of ``relevo-keepalived`` are in a folder of their own.
+    ``instance`` distinguishes several daemons on one host. If it or ``use_pid_dir`` is set, or in a network namespace, the PID
+    files of ``relevo-keepalived`` are placed in a separate directory.
     """
 
     name: str = ""
@@ -53,18 +53,18 @@ class PlaneAtStop(enum.StrEnum):
     """State of the data plane after the daemon has stopped."""
 
     REMOVE = "remove"
-    """Remove everything."""
+    """Remove the data plane's services and connections."""
     KEEP_CONNECTIONS = "keep_connections"
-    """Take it out of service; a daemon that starts again continues its connections. SIGTERM does this."""
+    """Stop forwarding, but keep the connections so that a restarted daemon can resume them. SIGTERM does this."""
     KEEP = "keep"
-    """Leave it in service without a daemon."""
+    """Keep forwarding without a daemon."""
 
 
 class ReloadSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """When the configuration is reloaded by itself, and who can see that it is being read.
+    """Settings for scheduled reloads and for the reload marker file.
 
-    ``time_file`` has the time of a reload; it is removed then, unless it has no date and ``repeat`` is set. ``marker`` is a file
-    that exists while the configuration is read. Both are empty for none.
+    ``time_file`` contains the time of a reload. It is removed at that time, unless it has no date and ``repeat`` is set.
+    ``marker`` is a file that exists while the configuration is being read. An empty path disables either feature.
     """
 
     time_file: str = ""
@@ -73,7 +73,7 @@ class ReloadSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NotifyFifo(msgspec.Struct, frozen=True, kw_only=True):
-    """A pipe that gets a line for each event, and the script that reads it."""
+    """A FIFO that receives one line for each event, and the script that reads it."""
 
     path: str = ""
     user: str = ""
@@ -82,7 +82,7 @@ class NotifyFifo(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NotifyFifos(msgspec.Struct, frozen=True, kw_only=True):
-    """The pipes of all events, of VRRP, and of virtual servers. ``states_on_reload`` repeats the states after a reload."""
+    """The FIFOs for all events, VRRP events and virtual server events. ``states_on_reload`` resends the states after a reload."""
 
     everything: NotifyFifo = NotifyFifo()
     vrrp: NotifyFifo = NotifyFifo()

@@ -1,6 +1,6 @@
-"""Routes and policy rules that a node sets: those that follow a virtual router, and static ones (ip-route(8), ip-rule(8)).
+"""Routes and policy rules that a node installs, either statically or with a VRRP instance (ip-route(8), ip-rule(8)).
 
-Packets from one network take a way of their own:
+Example: route packets from one network through a separate table.
 
     static_routes {
         10.1.0.0/16 via 192.0.2.1 dev eth0 table 7
@@ -17,20 +17,20 @@ from typing import Final
 import msgspec
 
 DEFAULT_METRIC_IPV6: Final = 1024
-"""What the kernel makes of a metric of 0 for IPv6."""
+"""The metric that the kernel substitutes for 0 in IPv6."""
 MAIN_TABLE: Final = 254
-"""``RT_TABLE_MAIN``: where a route goes that names no table."""
+"""``RT_TABLE_MAIN``: the default routing table."""
 PROTOCOL: Final = 18
-"""``RTPROT_KEEPALIVED`` of linux/rtnetlink.h marks what the program sets; iproute2 prints it as "keepalived"."""
+"""``RTPROT_KEEPALIVED`` (linux/rtnetlink.h) marks Relevo's routes and rules; iproute2 prints it as "keepalived"."""
 
 
 class NextHop(msgspec.Struct, frozen=True, kw_only=True):
-    """Where packets of a route go: to a ``gateway``, by a ``device``, or both. Those of a route share them by ``weight``."""
+    """A next hop: a ``gateway``, a ``device``, or both. A route's next hops share its traffic by ``weight``."""
 
     gateway: str = ""
     device: str = ""
     weight: int = 1
-    onlink: bool = False  # the gateway is taken to be on the link, though it is in none of its subnets
+    onlink: bool = False  # treat the gateway as on-link even if no subnet of the link contains it
 
 
 class Route(msgspec.Struct, frozen=True, kw_only=True):
@@ -45,9 +45,9 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     table: int = MAIN_TABLE
     metric: int = 0
     tos: int = 0
-    protocol: int = PROTOCOL  # who has set it; no protocol of packets
+    protocol: int = PROTOCOL  # routing protocol ID (the route's origin), not an IP protocol
     scope: int | None = None
-    source: str = ""  # `src`: the address that this host prefers for its own packets; it selects no packets
+    source: str = ""  # `src`: preferred source address for local packets; not a selector
     next_hops: tuple[NextHop, ...] = ()
     metrics: tuple[tuple[str, int], ...] = ()
     locked: tuple[str, ...] = ()
@@ -56,11 +56,11 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_ipv6(self) -> bool:
-        """Whether it is a route of IPv6."""
+        """Whether the route is IPv6."""
         return ":" in self.destination
 
     def __str__(self) -> str:
-        """Format a route as ip-route(8) does: ``blackhole 10.0.0.0/8 table 7``. The first next hop stands for all."""
+        """Format a route as ip-route(8) does: ``blackhole 10.0.0.0/8 table 7``. Only the first next hop is shown."""
         hop = self.next_hops[0] if self.next_hops else NextHop()
         words = [
             self.kind if self.kind != "unicast" else "",
@@ -73,17 +73,17 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Rule(msgspec.Struct, frozen=True, kw_only=True):
-    """A policy rule: packets that match get ``action``, by default a look into ``table``.
+    """A policy routing rule: ``action`` is applied to matching packets, by default a lookup in ``table``.
 
-    Rules of one ``priority`` (ip-rule(8), "preference") are in no particular order. ``inverted``: those that do not match.
-    ``mark`` and ``mask`` are of the firewall mark; ranges have both ends. Empty and ``None`` match everything.
+    The order of rules with the same ``priority`` (ip-rule(8), "preference") is undefined. ``inverted`` negates the match.
+    ``mark`` and ``mask`` match the firewall mark; ranges are inclusive. Empty values and ``None`` match everything.
     """
 
     priority: int
     ipv6: bool = False
     action: str = "table"
     table: int = MAIN_TABLE
-    target: int = 0  # the priority at which the action `goto` goes on
+    target: int = 0  # the priority that `goto` jumps to
     inverted: bool = False
     source: str = ""
     destination: str = ""
@@ -92,16 +92,16 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True):
     mask: int = 0xFFFFFFFF
     incoming: str = ""  # `iif`
     outgoing: str = ""  # `oif`
-    protocol: int = PROTOCOL  # who has set it
-    ip_protocol: int = 0  # `ipproto`: that of the packets, such as 6 for TCP
+    protocol: int = PROTOCOL  # routing protocol ID (the rule's origin)
+    ip_protocol: int = 0  # `ipproto`: IP protocol number, such as 6 for TCP
     source_ports: tuple[int, int] | None = None
     destination_ports: tuple[int, int] | None = None
     users: tuple[int, int] | None = None  # `uidrange`
-    tunnel: int = 0  # the id of the tunnel that a packet has come through
-    realms: int = 0  # no selector: packets that match get them, for tc and rtacct(8)
-    l3mdev: bool = False  # the table is that of the packet's VRF
-    suppress_prefix_length: int | None = None  # a route that is found is passed over if its prefix is no longer than this
-    suppress_group: int | None = None  # and so if its interface is in this group
+    tunnel: int = 0  # ID of the tunnel that a packet arrived through
+    realms: int = 0  # not a selector: assigned to matching packets, for tc and rtacct(8)
+    l3mdev: bool = False  # use the table of the packet's VRF
+    suppress_prefix_length: int | None = None  # ignore routes whose prefix length is at most this
+    suppress_group: int | None = None  # ignore routes whose interface is in this group
 
     def __str__(self) -> str:
         """Format a rule as ip-rule(8) does: ``100: from 10.0.0.0/8 iif eth0 lookup 7``."""

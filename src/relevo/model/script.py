@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 DEFAULT_USER: Final = "keepalived_script"
-"""User of scripts that name none, where it exists (keepalived.conf(5), "script_user")."""
+"""Default user for scripts, if that user exists (keepalived.conf(5), "script_user")."""
 
 
 class Script(msgspec.Struct, frozen=True):

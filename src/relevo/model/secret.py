@@ -1,4 +1,4 @@
-"""Values with secrets, which no message, log or traceback shows."""
+"""Values that contain secrets, which must not appear in messages, logs or tracebacks."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import msgspec
 
 MASK: Final = "***"
 SECRETS: Final = frozenset({"password", "secret", "webhook"})
-"""Names of fields that are shown nowhere. Whoever knows the address of a webhook can write there."""
+"""Names of fields that are never displayed. A webhook URL is a secret, because it is sufficient to post messages."""
 
 
 class WithSecrets(msgspec.Struct, frozen=True):

@@ -2,13 +2,13 @@
 
 The vocabulary is that of IPVS. ``fsm.pool`` computes desired entries, ``planes`` store them, ``observe`` reports them.
 
-    Desired         a service and its servers, as configuration and checks have them
-    Operation       one step from what a plane has to what is desired
-    ServiceState    a service as a plane has it, with counters
-    Connection      one connection; ``ConnectionFilter`` selects some, and ``Trace`` says where a new one would go
-    SyncTask        what a plane has to tell other directors; ``SyncState`` how far that is
+    Desired         a service and its servers, according to the configuration and health checks
+    Operation       one step from the data plane's current table towards the desired one
+    ServiceState    a service as reported by the data plane, with counters
+    Connection      one connection; ``ConnectionFilter`` selects connections, and ``Trace`` predicts the path of a new one
+    SyncTask        the connection sync that a data plane must perform; ``SyncState`` is its status
 
-The API sends many of these types, and its OpenAPI document has the texts below their fields (``web.docstrings``).
+The API returns many of these types, and their field docstrings are published in its OpenAPI document (``web.docstrings``).
 """
 
 from __future__ import annotations
@@ -25,62 +25,62 @@ from relevo.model.services import Forwarding, ServiceKey, Shield, Tunnel
 
 
 def flag_names(scheduler: str) -> tuple[str, ...]:
-    """Return the names of a scheduler's three flags, in the order of their bits. ipvsadm calls two of them after sh and mh."""
+    """Return the names of a scheduler's three flags in bit order. ipvsadm has specific names for two flags of sh and mh."""
     if scheduler in ("sh", "mh"):
         return f"{scheduler}-fallback", f"{scheduler}-port", "flag-3"
     return "flag-1", "flag-2", "flag-3"
 
 
 class ServiceEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """How a service schedules connections."""
+    """The settings of a virtual service in the data plane."""
 
     key: ServiceKey
-    """What clients connect to."""
+    """Protocol, address and port, or firewall mark, that identify the service."""
     scheduler: str = "wlc"
-    """Which algorithm picks servers."""
+    """Scheduling algorithm."""
     scheduler_flags: tuple[str, ...] = ()
-    """Its flags."""
+    """Flags of the scheduler."""
     one_packet: bool = False
-    """Whether every datagram is scheduled by itself, and creates no connection."""
+    """Whether each datagram is scheduled separately, without creating a connection entry."""
     refuses_by_reset: bool = False
-    """Whether a client gets a TCP reset instead of an ICMP error when there is no server."""
+    """Whether a client receives a TCP reset instead of an ICMP error when no server is available."""
     persistence_timeout_s: int = 0
-    """How long a client stays with its server; 0 is off."""
+    """Seconds for which a client stays bound to its server; 0 disables persistence."""
     persistence_granularity: int = 32
-    """Length of the prefix that counts as one client."""
+    """Prefix length by which clients are grouped for persistence."""
     shield: Shield = Shield()
-    """What protects it from floods."""
+    """SYN flood protection and per-source limits."""
 
 
 class ServerEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """One server of a service."""
+    """The settings of a real server in the data plane."""
 
     endpoint: Endpoint
-    """Its address and port."""
+    """Address and port of the server."""
     weight: int = 1
-    """0 takes no new connections."""
+    """Scheduling weight; a server with weight 0 receives no new connections."""
     forwarding: Forwarding = Forwarding.NAT
-    """How packets reach it."""
+    """Forwarding method."""
     tunnel: Tunnel = Tunnel()
-    """For ``TUN``."""
+    """Tunnel settings for the ``TUN`` method."""
     local_addresses: tuple[str, ...] = ()
-    """Addresses that replace the client's, for ``FULLNAT``."""
+    """Source addresses that replace the client's address with the ``FULLNAT`` method."""
     upper_threshold: int = 0
-    """Connections from which on it gets no more; 0 is off."""
+    """Connection count at which the server stops receiving new connections; 0 means no limit."""
     lower_threshold: int = 0
-    """Connections below which it gets some again; 0 is three quarters of the upper one."""
+    """Connection count below which the server receives new connections again; 0 means 75% of ``upper_threshold``."""
     proxy_protocol: int = 0
-    """Version of the PROXY header that connections begin with; 0 is none."""
+    """Version of the PROXY protocol header sent at the start of each connection; 0 for none."""
 
 
 class Desired(msgspec.Struct, frozen=True):
-    """A service and its servers, in the order of their addition."""
+    """A service and its servers, in the order in which they were added."""
 
     service: ServiceEntry
     servers: tuple[ServerEntry, ...] = ()
 
 
-# -- operations of a plane -------------------------------------------------------------------------------------------
+# -- data plane operations -------------------------------------------------------------------------------------------
 
 
 class AddService(msgspec.Struct, frozen=True, tag="AddService"):
@@ -90,7 +90,7 @@ class AddService(msgspec.Struct, frozen=True, tag="AddService"):
 
 
 class EditService(msgspec.Struct, frozen=True, tag="EditService"):
-    """Change the settings of a service; its connections stay."""
+    """Change the settings of a service; its connections are kept."""
 
     service: ServiceEntry
 
@@ -116,7 +116,7 @@ class EditServer(msgspec.Struct, frozen=True, tag="EditServer"):
 
 
 class DeleteServer(msgspec.Struct, frozen=True, tag="DeleteServer"):
-    """Remove a server. The plane resets its connections if it can; otherwise they hang until they time out."""
+    """Remove a server. The data plane resets its connections if it can; otherwise they hang until they time out."""
 
     key: ServiceKey
     endpoint: Endpoint
@@ -125,17 +125,17 @@ class DeleteServer(msgspec.Struct, frozen=True, tag="DeleteServer"):
 Operation = AddService | EditService | DeleteService | AddServer | EditServer | DeleteServer
 
 Spared = frozenset[tuple[ServiceKey, Endpoint]]
-"""Servers whose connections go on although they are removed: they may be back soon (``node.balancer.connection_retention``)."""
+"""Removed servers whose connections are retained because they may return soon (``node.balancer.connection_retention``)."""
 
 
 # -- observation ------------------------------------------------------------------------------------------------------
 
 
 class Traffic(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """Connections, packets and bytes since the entry was made; *in* is towards the server. The proxy plane counts no packets."""
+    """Traffic counters since the entry was created; *in* is towards the server. The proxy data plane does not count packets."""
 
     connections: int = 0
-    """Connections."""
+    """Total number of connections."""
     packets_in: int = 0
     """Packets to the server."""
     packets_out: int = 0
@@ -147,78 +147,82 @@ class Traffic(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class ServerState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A server as the plane reports it."""
+    """A real server as reported by the data plane."""
 
     server: ServerEntry
-    """Its entry."""
+    """Settings of the server."""
     active: int = 0
     """Open connections."""
     inactive: int = 0
     """Connections that are being opened or closed."""
     persistent: int = 0
-    """Clients that persistence binds to it."""
+    """Number of clients bound to the server by persistence."""
     overloaded: bool = False
-    """Whether it is over its upper threshold."""
+    """Whether the server has exceeded its upper connection threshold."""
     traffic: Traffic = Traffic()
-    """What it got so far."""
+    """Traffic counters of the server."""
 
 
 class Offender(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A source above its limits."""
+    """A source that exceeds its connection limits."""
 
     source: str
-    """Its address or prefix."""
+    """Address or prefix of the source."""
     refused: int
-    """Connections that it did not get."""
+    """Number of connections from the source that were rejected."""
 
 
 class ShieldState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """What protects a virtual server from floods (``syn_proof``, ``src_conn_rate``, ``src_conn_cur``)."""
+    """State of a virtual server's SYN flood protection and per-source limits (``syn_challenge``, ``src_conn_rate``,
+    ``src_conn_cur``).
+    """
 
     up: bool
-    """Whether unknown clients must prove their address now."""
+    """Whether the SYN challenge is active."""
     above: int | None
-    """SYNs a second of unknown clients from which on it goes up by itself; 0: it is always up, ``None``: never."""
+    """SYNs per second from unverified clients at which the challenge activates; 0 means always, ``None`` never."""
     since_at: float | None = None
-    """Since when it is up; ``None`` if it is down."""
+    """When the SYN challenge became active; ``None`` if it is inactive."""
     strangers_per_s: int = 0
-    """SYNs of unknown clients in the last second."""
+    """Number of SYNs from unverified clients in the last second."""
     asked: int = 0
-    """How many of them were asked for a proof."""
+    """Number of SYN challenges sent."""
     proven: int = 0
-    """How many proofs came."""
+    """Number of SYN challenges that clients passed."""
     refused: int = 0
-    """Connections that sources above their limits did not get."""
+    """Number of connections rejected because their source exceeded its limits."""
     refused_at: float | None = None
-    """When one was refused last."""
+    """When a connection was last rejected by a per-source limit."""
     offenders: tuple[Offender, ...] = ()
-    """The sources with the most of them, while some are refused."""
+    """Sources with the most rejected connections; listed only while connections are being rejected."""
 
 
 class ServiceState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A service as the plane reports it."""
+    """A virtual service as reported by the data plane."""
 
     service: ServiceEntry
-    """Its entry."""
+    """Settings of the service."""
     servers: tuple[ServerState, ...] = ()
-    """Its servers."""
+    """Real servers of the service."""
     traffic: Traffic = Traffic()
-    """What it got so far."""
-    refused: dict[str, int] = {}  # msgspec makes a new one for each value
-    """Connections that no server got, by reason."""
+    """Traffic counters of the service."""
+    refused: dict[str, int] = {}  # msgspec copies this default for each instance
+    """Number of connections that were not sent to any server, by reason."""
     listening: str = ""
-    """Why it cannot accept connections; empty if it can."""
+    """Why the service cannot accept connections; empty if it can."""
     shield: ShieldState | None = None
-    """How its shield is; ``None`` if it has none."""
+    """State of SYN flood protection and per-source limits; ``None`` if they are not configured."""
 
     @property
     def cannot_listen(self) -> bool:
-        """Whether it should listen and cannot. Without servers it should not: the kernel then refuses its clients at once."""
+        """Whether listening has failed. A service without servers is not meant to listen, so that the kernel refuses its
+        clients.
+        """
         return bool(self.listening and self.servers)
 
 
 class PlaneSettings(msgspec.Struct, frozen=True):
-    """Settings of a plane. ``table_size`` is the number of buckets of the connection table; 0 if it has none."""
+    """Settings of a data plane. ``table_size`` is the number of buckets in the connection table; 0 if it has none."""
 
     table_size: int = 0
     timeouts: PlaneTimeouts = PlaneTimeouts()
@@ -228,21 +232,21 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
     """One connection, or a persistence template."""
 
     protocol: Protocol
-    """Its transport protocol."""
+    """Transport protocol."""
     client: Endpoint
-    """The client; of a template, with port 0."""
+    """Address and port of the client; the port is 0 for a persistence template."""
     virtual: Endpoint
-    """What the client connected to."""
+    """Virtual address and port that the client connected to."""
     server: Endpoint
-    """The real server."""
+    """Address and port of the real server."""
     mark: int = 0
-    """The firewall mark of a template's service, else 0."""
+    """Firewall mark of a persistence template's service; otherwise 0."""
     state: str
-    """Its state, such as ``ESTABLISHED``."""
+    """Connection state, such as ``ESTABLISHED``."""
     expires_s: float | None = None
-    """Seconds until it expires; ``None`` if it does not."""
+    """Seconds until the entry expires; ``None`` if it does not expire."""
     template: bool = False
-    """Whether it is a persistence template: it binds a client to its server."""
+    """Whether the entry is a persistence template, which binds a client to a server."""
 
 
 class Flow(msgspec.Struct, frozen=True):
@@ -254,117 +258,118 @@ class Flow(msgspec.Struct, frozen=True):
     mark: int = 0
 
     def checked(self) -> Flow:
-        """Return the packet with its addresses as planes have them; ``ValueError`` if there is no such packet."""
+        """Return the flow with its addresses in canonical form. Raise ``ValueError`` if it is invalid."""
         client, virtual = ip_address(self.client.address), ip_address(self.virtual.address)
         if client.version != virtual.version:
-            raise ValueError("both addresses must be of the same IP version")
+            raise ValueError("the client and service addresses must have the same IP version")
         if "%" in f"{client}{virtual}":
-            raise ValueError("leave the interface of the address out")
+            raise ValueError("the address must not have an interface suffix (%zone)")
         if not self.virtual.port and not self.mark:
-            raise ValueError("name the port that the client connects to")
+            raise ValueError("the service address must include a port")
         ends = Endpoint(str(client), self.client.port), Endpoint(str(virtual), self.virtual.port)
         return Flow(*ends, self.protocol, self.mark)
 
 
 class Traced(enum.StrEnum):
-    """What decides where the first packet of a connection goes."""
+    """What determines the destination of a connection's first packet."""
 
     CONNECTION = "connection"
-    """The connection exists."""
+    """The connection already exists."""
     TEMPLATE = "template"
-    """Its client has a persistence template."""
+    """The client has a persistence template."""
     SCHEDULER = "scheduler"
     NO_SERVICE = "no_service"
     """No virtual server has this address and port."""
     NO_SERVER = "no_server"
     """Every server has weight 0 or is overloaded."""
     ELSEWHERE = "elsewhere"
-    """Another node has the address."""
+    """The VIP is on another node."""
     DENIED = "denied"
     """The client is denied (``relevo access``)."""
 
 
 class Trace(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a connection would go now. Nothing is opened, and the scheduler's next pick stays the same."""
+    """Where a connection would be sent now. Tracing opens no connection and does not advance the scheduler."""
 
     by: Traced
-    """What decides."""
+    """What determines the destination."""
     service: ServiceKey | None = None
-    """The virtual server; ``None`` if there is none."""
+    """Matching virtual server; ``None`` if there is none."""
     server: Endpoint | None = None
-    """The real server; ``None`` if there is none, or one of ``candidates``."""
+    """Selected real server; ``None`` if there is none, or if it is one of ``candidates``."""
     expires_s: float | None = None
     """Seconds until the connection or template expires."""
     candidates: tuple[Endpoint, ...] = ()
-    """Those of which the scheduler picks one, where the plane cannot read its state."""
+    """Servers that the scheduler may select, if the data plane cannot read the scheduler's state."""
 
 
 class SyncRole(enum.StrEnum):
-    """Role of a node in connection synchronisation: a master sends, a backup receives."""
+    """Role of a node in connection sync: a master sends, a backup receives."""
 
     MASTER = "master"
     BACKUP = "backup"
 
 
 class SyncPeer(msgspec.Struct, frozen=True, kw_only=True):
-    """Another director with the same key."""
+    """A connection sync peer that uses the same key."""
 
     address: str
-    """Its address."""
+    """IP address of the peer."""
     state: str
-    """How far it is in step with this node."""
+    """Synchronisation state between the peer and this node."""
     heard_at: float
-    """When it was last heard."""
+    """When the last message from the peer was received."""
     missing_here: int
-    """How many of its messages are missing here."""
+    """Number of the peer's messages that this node has not received."""
     missing_there: int
-    """How many of ours are missing there."""
+    """Number of this node's messages that the peer has not received."""
 
 
 class SyncState(msgspec.Struct, frozen=True, kw_only=True):
-    """State of connection synchronisation in a plane. A field is ``None`` if the plane cannot know it."""
+    """State of connection sync in a data plane. A field is ``None`` if the data plane cannot report it."""
 
     roles: tuple[SyncRole, ...] = ()
     """Whether this node sends, receives, or both."""
     interface: str = ""
-    """The interface of the messages."""
+    """Interface used for sync messages."""
     sync_id: int = 0
-    """Number of the group that syncs (``syncid``)."""
+    """ID of the sync group (``syncid``)."""
     group: str = ""
-    """Multicast address; empty if the peers are listed."""
+    """Multicast address; empty if unicast peers are configured."""
     peers: tuple[str, ...] = ()
-    """Addresses that are sent to, if they are listed."""
+    """Addresses of the unicast peers, if configured."""
     port: int = 0
-    """Their UDP port."""
+    """UDP port for sync messages."""
     local: int | None = None
-    """Connections of this node."""
+    """Number of connections that were created on this node."""
     received: int | None = None
-    """Connections that another node synced."""
+    """Number of connections that were received from other nodes."""
     waiting: int = 0
-    """Connections whose server is not in the table."""
+    """Number of connections whose real server is not in the table."""
     entries_sent: int | None = None
-    """Connections sent so far."""
+    """Total connection entries sent."""
     entries_received: int | None = None
-    """Connections received so far."""
+    """Total connection entries received."""
     last_sent_at: float | None = None
-    """When a message was last sent."""
+    """When a sync message was last sent."""
     last_received_at: float | None = None
-    """When one was last received."""
+    """When a sync message was last received."""
     refused: dict[str, int] = {}
-    """Entries that were discarded, by reason."""
+    """Number of discarded entries, by reason."""
     in_sync: bool | None = None
-    """Whether every connection of the master is here; only with a key."""
+    """Whether this node has all of the master's connections; available only with a sync key."""
     directors: tuple[SyncPeer, ...] = ()
-    """The others, only with a key."""
+    """Connection sync peers; available only with a sync key."""
     problem: str = ""
-    """Why synchronisation does not work; empty if it does."""
+    """Why connection sync is failing; empty if it works."""
 
 
 class SyncTask(msgspec.Struct, frozen=True, kw_only=True):
-    """Connection synchronisation that a plane must do: with a multicast ``group``, or with ``peers`` if there are any.
+    """The connection sync that a data plane must perform: with ``peers`` if there are any, otherwise with the multicast
+    ``group``.
 
-    ``max_length`` 0 fits an Ethernet frame. A backup listens on ``ports`` ports from ``port`` on, one for each thread of a
-    kernel's master. With a ``key_file``, messages are authenticated, and others are refused.
+    A ``max_length`` of 0 fits an Ethernet frame. A backup listens on ``ports`` consecutive ports starting at ``port``, one for
+    each sync thread of a kernel master. With a ``key_file``, messages are authenticated, and unauthenticated ones are rejected.
     """
 
     roles: frozenset[SyncRole]
@@ -397,12 +402,12 @@ class ConnectionFilter(msgspec.Struct, frozen=True, kw_only=True):
     templates: bool | None = None
 
     def test(self) -> Callable[[Connection], bool]:
-        """Return the predicate of this filter; ``ValueError`` for an invalid address.
+        """Return the predicate for this filter. Raise ``ValueError`` if an address is invalid.
 
-        Only fields that are given have a condition: there may be a million connections to test.
+        Only the fields that are set are tested, because there may be a million connections.
         """
         conditions: list[Callable[[Connection], bool]] = []
-        if self.protocol is not None:  # the template of a firewall mark has one without meaning
+        if self.protocol is not None:  # the protocol of a firewall mark template is meaningless
             conditions.append(lambda connection: connection.protocol is self.protocol and not connection.mark)
         if self.state:
             conditions.append(lambda connection: connection.state == self.state)
@@ -423,5 +428,5 @@ def _conditions(end: str, address: str, port: int) -> Iterator[Callable[[Connect
     if network.num_addresses > 1:
         yield lambda connection: ip_address(getattr(connection, end).address) in network
         return
-    canonical = str(network.network_address)  # as the connection has it: to compare texts takes a fraction of the time
+    canonical = str(network.network_address)  # comparing canonical strings is much faster than parsing
     yield lambda connection: getattr(connection, end).address == canonical

@@ -1,6 +1,6 @@
 """Virtual servers and the real servers behind them.
 
-Connections for one address, spread over its servers by weight:
+Example: balance the connections to one address across real servers by weight.
 
     virtual_server 192.0.2.80 443 {
         protocol TCP
@@ -34,7 +34,9 @@ class Forwarding(enum.StrEnum):
     DR = "DR"
     TUN = "TUN"
     FULLNAT = "FULLNAT"
-    """Like NAT, and the client's address is replaced by a local address, so that servers need no route back through the node."""
+    """Like NAT, but the client's address is also replaced by a local address, so servers need no return route through the
+    node.
+    """
 
 
 DEFAULT_FORWARDING: Final = Forwarding.NAT
@@ -50,7 +52,7 @@ class TunnelKind(enum.StrEnum):
 
 
 class TunnelChecksum(enum.StrEnum):
-    """Checksum of the tunnel's own header (GUE and GRE)."""
+    """Checksum mode of the tunnel header (GUE and GRE)."""
 
     NONE = "nocsum"
     PLAIN = "csum"
@@ -65,18 +67,18 @@ class Tunnel(msgspec.Struct, frozen=True, gc=False):
     port: int = 0
     """UDP port of the server, for GUE."""
     checksum: TunnelChecksum = TunnelChecksum.NONE
-    """What its header has, for GUE and GRE."""
+    """Checksum mode of the tunnel header, for GUE and GRE."""
 
 
 class ServiceKey(msgspec.Struct, frozen=True, order=True, gc=False):
     """Key of a virtual service: protocol, address and port, or a firewall mark."""
 
     protocol: Protocol
-    """Without meaning for a firewall mark."""
+    """Transport protocol; not meaningful for a firewall mark service."""
     endpoint: Endpoint
-    """Address and port; for a firewall mark the unspecified address of the IP version."""
+    """Address and port; for a firewall mark service, the unspecified address of its IP version."""
     mark: int = 0
-    """The firewall mark; 0 without one."""
+    """Firewall mark; 0 if there is none."""
 
     def __str__(self) -> str:
         if self.mark:
@@ -91,7 +93,7 @@ class ServiceKey(msgspec.Struct, frozen=True, order=True, gc=False):
     @classmethod
     def of_mark(cls, mark: int, *, ipv6: bool = False) -> ServiceKey:
         """Return the key of a firewall mark's service."""
-        return cls(Protocol.TCP, Endpoint("::" if ipv6 else "0.0.0.0"), mark)  # noqa: S104 - nothing listens there: it means no address
+        return cls(Protocol.TCP, Endpoint("::" if ipv6 else "0.0.0.0"), mark)  # noqa: S104 - a placeholder, not a bind address
 
 
 class RealServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -102,7 +104,7 @@ class RealServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     forwarding: Forwarding = DEFAULT_FORWARDING
     tunnel: Tunnel = Tunnel()
     inhibit_on_failure: bool = False
-    """Whether a failed check sets the weight to 0 rather than removes the server: its connections go on."""
+    """Whether a failed check sets the weight to 0 instead of removing the server, so that its connections continue."""
     upper_threshold: int = 0
     lower_threshold: int = 0
     proxy_protocol: int = 0
@@ -111,71 +113,71 @@ class RealServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     notify_up: Script | None = None
     notify_down: Script | None = None
     slow_start_s: float = 0.0
-    """Seconds over which its weight grows when it enters service."""
+    """Seconds over which the server's weight ramps up after it enters service."""
     source: str = ""
-    """The discovery source that has listed it; empty for a server in the configuration."""
+    """The discovery source that listed the server; empty for a server in the configuration."""
     checks: tuple[Check, ...] = ()
 
 
 class ServerMode(enum.StrEnum):
-    """What an administrator says about a server, whatever its checks say (``relevo server``)."""
+    """Administrative state of a real server, which overrides its health checks (``relevo server``)."""
 
     READY = "ready"
-    """What the file and the checks say."""
+    """No override: the configuration and health checks apply."""
     DRAIN = "drain"
-    """No new connections: its weight is 0."""
+    """The server receives no new connections (weight 0); established connections continue."""
     MAINT = "maint"
-    """Out of service."""
+    """The server is out of service."""
     WEIGHT = "weight"
-    """A weight in place of that of the file and the checks."""
+    """A fixed weight replaces the weight from the configuration and health checks."""
 
 
 class ServerOrder(msgspec.Struct, frozen=True):
-    """An administrator's word about one server: ``service`` is the name of a virtual server, ``server`` its endpoint as text.
+    """An override of one real server. ``service`` is the name of its virtual server. ``server`` is its address and port.
 
-    With ``keep`` it counts after a restart of the daemon too.
+    With ``keep``, the override survives a daemon restart.
     """
 
     service: str
     server: str
     mode: ServerMode
     weight: int = 0
-    """For the mode ``weight``."""
+    """Weight to apply in the mode ``weight``."""
     keep: bool = False
     by: str = ""
-    """Who gave it; empty if that is not known."""
+    """User who set the override; empty if unknown."""
     at: float | None = None
-    """When, in Unix seconds."""
+    """When the override was set, in Unix seconds."""
     reason: str = ""
-    """Why, if that was said."""
+    """Reason given for the override; may be empty."""
     identity: str = ""
-    """That of a virtual server of a group or a mark, whose name may change with the file; empty if the name says it."""
+    """Stable identity of a group or firewall mark service, whose name can change on reload; empty for other services."""
 
     def __str__(self) -> str:
         return f"weight {self.weight}" if self.mode is ServerMode.WEIGHT else self.mode.value
 
     def told(self) -> str:
-        """Return the order as the log shows it: ``drain by anna: disk swap``."""
+        """Format the override for the log: ``drain by anna: disk swap``."""
         author = f" by {self.by}" if self.by else ""
         reason = f": {self.reason}" if self.reason else ""
         return f"{self}{author}{reason}"
 
 
 class Shield(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """What protects a service from floods."""
+    """SYN flood protection and per-source limits of a service."""
 
     syn_proof: int | None = None
-    """SYNs a second of unknown clients from which on these prove their address first; 0: always, ``None``: never."""
+    """SYNs per second from unverified clients at which the SYN challenge activates; 0 means always, ``None`` never."""
     src_conn_rate: int = 0
-    """New connections a second that a source may open; 0: any number."""
+    """Maximum new connections per second from one source; 0 means no limit."""
     src_conn_burst: int = 0
-    """How many it may open at once after a time of quiet."""
+    """Number of connections that one source may open in a burst after an idle period."""
     src_conn_cur: int = 0
-    """Open connections that a source may have; 0: any number."""
+    """Maximum concurrent connections from one source; 0 means no limit."""
     src_prefix_v4: int = 32
-    """Length of the prefix that is one source of IPv4."""
+    """Prefix length by which IPv4 clients are grouped into one source."""
     src_prefix_v6: int = 64
-    """The same for IPv6."""
+    """Prefix length by which IPv6 clients are grouped into one source."""
 
 
 class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -185,12 +187,12 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Address and port; for a ``group``, those of its first member."""
     protocol: Protocol
     mark: int = 0
-    """If not 0, packets belong to the service by this firewall mark."""
+    """Firewall mark that selects the service's packets; 0 if there is none."""
     group: str = ""
     members: tuple[ServiceKey, ...] = ()
     """The addresses and marks of the ``group``, which all share this pool."""
     namesakes: int = 0
-    """How many services above it in the file have the same group or mark, with another protocol or IP version."""
+    """Number of earlier services in the file that have the same group or mark but another protocol or IP version."""
     scheduler: str = "wlc"
     scheduler_flags: tuple[str, ...] = ()
     one_packet: bool = False
@@ -208,35 +210,35 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     alpha: bool = False
     """Whether servers are out of service until their checks succeed."""
     omega: bool = False
-    """Whether a stop runs the scripts for servers and a quorum that are lost."""
+    """Whether the server-down and quorum-down scripts are run at shutdown."""
     quorum: int = 1
-    """Live weight that the service needs."""
+    """Minimum total weight of live servers for the service to be up."""
     hysteresis: int = 0
-    """The service is up from ``quorum`` + ``hysteresis`` on, and down below ``quorum`` - ``hysteresis``."""
+    """The service goes up at ``quorum`` + ``hysteresis``, and down below ``quorum`` - ``hysteresis``."""
     quorum_up: Script | None = None
     quorum_down: Script | None = None
     sorry_server: Endpoint | None = None
     sorry_server_inhibit: bool = False
-    """Whether the sorry server has weight 0 while it is not needed, and is not removed."""
+    """Whether the sorry server stays installed with weight 0 while it is not needed."""
     sorry_forwarding: Forwarding | None = None
-    """``None``: the same as ``forwarding``."""
+    """Forwarding method of the sorry server; ``None`` means that ``forwarding`` applies."""
     sorry_tunnel: Tunnel = Tunnel()
     ha_suspend: bool = False
     """Whether servers are checked only while the address is on this node."""
     max_unavailable: int = 0
-    """The percentage of servers that checks may take out of service, but at least one; 0 for no limit."""
+    """Maximum percentage of servers that checks may take out of service (always at least one server); 0 for no limit."""
     wait_for_checks: bool = False
-    """Whether the plane gets the service only when every check has had a result."""
+    """Whether the service is installed in the data plane only after every check has a result."""
     discovery: Discovery | None = None
-    """The sources of further servers."""
+    """Discovery sources of additional servers."""
     discovered: RealServer | None = None
-    """The template for these servers."""
+    """Template for discovered servers."""
     smtp_alert: bool = False
     real_servers: tuple[RealServer, ...] = ()
 
     @property
     def name(self) -> str:
-        """The service as keepalived formats it in logs and mails. No two services of a configuration have the same name."""
+        """The service's name in keepalived's log and email format. It is unique within a configuration."""
         if self.group:
             return f"[{self.group}]:{self.namesakes}"
         if self.mark:
@@ -245,7 +247,7 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def identity(self) -> str:
-        """What makes it the same service in another file. Unlike the name, it does not depend on the services above it."""
+        """Identifies the service across reloads. Unlike the name, it does not depend on earlier services in the file."""
         if self.group:
             return f"[{self.group}] {self.protocol} {self._ip_version}"
         return f"FWM {self.mark} {self._ip_version}" if self.mark else self.name
@@ -256,20 +258,20 @@ class VirtualServer(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def translates_versions(self) -> bool:
-        """Whether clients of one IP version get a server of the other, and not by a tunnel."""
+        """Whether traffic is translated between IPv4 and IPv6 for any server, other than through a tunnel."""
         servers = [server.endpoint for server in self.real_servers if server.forwarding is not Forwarding.TUN]
         if self.sorry_server is not None and (self.sorry_forwarding or self.forwarding) is Forwarding.FULLNAT:
             servers.append(self.sorry_server)
         if self.discovered is not None and self.discovered.forwarding is not Forwarding.TUN:
-            servers.append(self.endpoint)  # they have the version of the first address
+            servers.append(self.endpoint)  # discovered servers have the IP version of the first address
         return bool(servers) and len({":" in end.address for end in (*servers, *(key.endpoint for key in self.keys))}) > 1
 
     @property
     def possible_servers(self) -> tuple[RealServer, ...]:
-        """The configured servers and the template for discovered ones: every kind of server that the plane may get."""
+        """The configured servers and the template for discovered ones: every kind of server that the data plane may get."""
         return self.real_servers if self.discovered is None else (*self.real_servers, self.discovered)
 
     @property
     def keys(self) -> tuple[ServiceKey, ...]:
-        """Keys of the services that the plane must have for this pool."""
+        """Keys of the services that the data plane needs for this pool."""
         return self.members or (ServiceKey(self.protocol, self.endpoint, self.mark),)

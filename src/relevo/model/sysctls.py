@@ -1,6 +1,6 @@
 """Settings of IPVS (``net.ipv4.vs``): names and ranges.
 
-A connection is synced with its third packet, and then with every fiftieth:
+Example: sync a connection at its third packet, and then every 50 packets.
 
     global_defs {
         lvs_sysctls {
@@ -27,7 +27,7 @@ class Sysctl(msgspec.Struct, frozen=True, order=True):
 
 
 DRAINS: Final = Sysctl("expire_quiescent_template", (1,))
-"""Set unless the configuration says otherwise: a server of weight 0 gets no new connection, not even from persistent clients."""
+"""Set by default, so that a server with weight 0 receives no new connections, even from persistent clients."""
 
 RANGES: Final = {
     "backup_only": (0, 1),
@@ -59,21 +59,21 @@ RANGES: Final = {
 
 
 def fault(sysctl: Sysctl) -> tuple[str, str] | None:
-    """Return what is wrong with a setting and a hint, or ``None``."""
+    """Return an error message and a hint if a setting is invalid, or else ``None``."""
     name, values = sysctl.name, sysctl.values
     if name not in RANGES:
-        return f"IPVS has no setting '{name}'", f"it has {' '.join(RANGES)}"
+        return f"unknown IPVS setting '{name}'", f"valid settings: {' '.join(RANGES)}"
     least, most = RANGES[name]
     in_range = all(least <= value <= most for value in values)
     if name == "sync_threshold":
-        hint = "such as sync_threshold 3 50"
+        hint = "example: sync_threshold 3 50"
         if len(values) != 2 or not in_range:
-            return f"{name} takes two numbers from {least} to {most}", hint
+            return f"invalid {name}: expected two numbers from {least} to {most}", hint
         threshold, period = values
         if 0 < period <= threshold:  # IPVS sends the packets whose number, modulo the period, is the threshold
-            return f"{name}: the threshold must be below the period, or nothing is synced", hint
+            return f"invalid {name}: the threshold must be less than the period, or no connections are synced", hint
     elif len(values) != 1 or not in_range:
-        return f"{name} takes a number from {least} to {most}", f"such as {name} {least}"
+        return f"invalid {name}: expected a number from {least} to {most}", f"example: {name} {least}"
     if name == "sync_ports" and values[0].bit_count() != 1:
-        return "sync_ports takes a power of two", "1, 2, 4, … 64"
+        return "invalid sync_ports: expected a power of two", "use 1, 2, 4, … 64"
     return None

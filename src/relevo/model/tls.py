@@ -1,6 +1,6 @@
-"""What checks over TLS show to a server, and by whom its certificate must be signed (``SSL``).
+"""TLS settings of health checks: the client certificate and the trusted CAs (``SSL``).
 
-Certificates of servers must be signed by this authority:
+Example: require server certificates to be signed by this CA.
 
     SSL {
         ca /etc/relevo/servers-ca.pem
@@ -13,9 +13,9 @@ from relevo.model.secret import WithSecrets
 
 
 class TlsClient(WithSecrets, frozen=True):
-    """Files in PEM: the ``authorities`` that are trusted, and the ``certificate`` of the checks with its ``key``.
+    """Paths of PEM files: the trusted CAs (``authorities``), and the client ``certificate`` with its ``key``.
 
-    All are empty by default. ``password`` is that of the key.
+    All are empty by default. ``password`` decrypts the key.
     """
 
     secrets = ("password",)

@@ -1,6 +1,6 @@
-"""Trackers: what is observed beside VRRP itself, and how it counts for an instance (keepalived.conf(5), "track_…").
+"""Trackers: monitored resources that affect the priority or state of a VRRP instance (keepalived.conf(5), "track_…").
 
-A node whose priority is greater by 20 while haproxy runs:
+Example: raise the priority by 20 while haproxy is running.
 
     vrrp_track_process proxy {
         process haproxy
@@ -26,11 +26,11 @@ import msgspec
 from relevo.model.script import Script
 
 MAX_QUORUM = 65_535
-"""Largest number of processes that ``quorum`` and ``quorum_max`` can name."""
+"""Maximum value of ``quorum`` and ``quorum_max``."""
 
 
 class TrackerKind(enum.StrEnum):
-    """Kinds of sources. The values are names in status and metrics; they do not change."""
+    """Type of tracker. The values appear in status and metrics, and are stable."""
 
     INTERFACE = "interface"
     SCRIPT = "script"
@@ -41,7 +41,7 @@ class TrackerKind(enum.StrEnum):
 
 
 class Tracked(msgspec.Struct, frozen=True):
-    """One line of a ``track_…`` block: weight 0 means FAULT while the source is bad, any other changes the priority."""
+    """One line of a ``track_…`` block. With weight 0, a failure causes FAULT; any other weight changes the priority."""
 
     kind: TrackerKind
     name: str
@@ -50,7 +50,7 @@ class Tracked(msgspec.Struct, frozen=True):
 
 
 class VrrpScript(msgspec.Struct, frozen=True, kw_only=True):
-    """A command that runs every ``interval_s``; ``rise`` successes or ``fall`` failures in a row change its verdict."""
+    """A command that runs every ``interval_s``. Its status changes after ``rise`` successes or ``fall`` failures in a row."""
 
     name: str
     script: Script
@@ -62,7 +62,7 @@ class VrrpScript(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TrackFile(msgspec.Struct, frozen=True, kw_only=True):
-    """A file with a number. ``init_value`` is written at a start if the file is missing, or always with ``init_overwrite``."""
+    """A file that contains a number. ``init_value`` is written at startup if the file is missing, or with ``init_overwrite``."""
 
     name: str
     path: str
@@ -82,10 +82,10 @@ class ParameterMatch(enum.StrEnum):
 
 
 class TrackProcess(msgspec.Struct, frozen=True, kw_only=True):
-    """Processes of a name: good while ``quorum`` to ``quorum_max`` of them run.
+    """Tracks processes by name. The tracker is up while between ``quorum`` and ``quorum_max`` of them are running.
 
-    With ``full_command`` the name is the first word of the command line, else the short name of the process (proc(5), "comm").
-    The delays apply to a change after a process began or ended.
+    With ``full_command``, the name is the first word of the command line, otherwise the short process name (proc(5), "comm"). The
+    delays postpone a status change after a process starts or exits.
     """
 
     name: str
@@ -100,7 +100,7 @@ class TrackProcess(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Trackers(msgspec.Struct, frozen=True, kw_only=True):
-    """All sources that the configuration declares."""
+    """All trackers that the configuration defines."""
 
     scripts: tuple[VrrpScript, ...] = ()
     files: tuple[TrackFile, ...] = ()

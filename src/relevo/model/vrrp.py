@@ -1,6 +1,6 @@
 """VRRP instances, their addresses and sync groups, in the terms of RFC 9568 and keepalived.conf(5).
 
-An address that one node has at a time:
+Example: a virtual IP (VIP) that one node holds at a time.
 
     vrrp_instance VI_1 {
         interface eth0
@@ -11,7 +11,7 @@ An address that one node has at a time:
         }
     }
 
-A field without a text of its own is the keyword of that name (``relevo explain KEYWORD``).
+A field without a docstring corresponds to the keyword of the same name (``relevo explain KEYWORD``).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from relevo.model.trackers import Tracked
 PRIORITY_OWNER: Final = 255
 """Priority of the router that owns the addresses."""
 PRIORITY_LAST_RESORT: Final = 1
-"""Priority of a router that shall be master only where no other can."""
+"""Priority of a router that should become master only if no other can."""
 
 
 class AuthenticationType(enum.StrEnum):
@@ -41,7 +41,7 @@ class AuthenticationType(enum.StrEnum):
 
 
 class Authentication(WithSecrets, frozen=True):
-    """Type and password, of which eight bytes count. Adverts with PASS carry them; AH signs packets with them."""
+    """Authentication type and password, of which eight bytes are used. PASS sends them in adverts; AH signs packets with them."""
 
     secrets = ("password",)
 
@@ -50,10 +50,10 @@ class Authentication(WithSecrets, frozen=True):
 
 
 class VirtualAddress(msgspec.Struct, frozen=True, kw_only=True):
-    """A virtual address. An empty ``device`` means the interface of the instance.
+    """A virtual IP address (VIP). An empty ``device`` means the interface of the instance.
 
-    A ``deprecated`` one is not chosen as the source of connections (RFC 6724). ``options`` are ``home``, ``mngtmpaddr``,
-    ``noprefixroute`` and ``autojoin`` (ip-address(8)). The device is one of the instance's ``virtual_links`` where it has any.
+    A ``deprecated`` address is not selected as a source address (RFC 6724). ``options`` are ``home``, ``mngtmpaddr``,
+    ``noprefixroute`` and ``autojoin`` (ip-address(8)). If the instance has ``virtual_links``, the device is one of them.
     """
 
     address: str
@@ -64,27 +64,27 @@ class VirtualAddress(msgspec.Struct, frozen=True, kw_only=True):
     broadcast: str = ""
     deprecated: bool = False
     peer: str = ""
-    """The other end of a point-to-point link; the prefix length is then its."""
+    """The remote end of a point-to-point link; the prefix length then applies to the peer address."""
     options: tuple[str, ...] = ()
     tracked: bool = True
-    """Whether its interface must be up. The address is put back either way when another program removes it."""
+    """Whether its interface must be up. Either way, the address is restored if another program removes it."""
 
     def __str__(self) -> str:
         return f"{self.address}/{self.prefix_length}"
 
 
 class LinkKind(enum.StrEnum):
-    """Kinds of interfaces that an instance makes."""
+    """Types of interface that an instance can create."""
 
     MACVLAN = "macvlan"
     IPVLAN = "ipvlan"
 
 
 class VirtualLink(msgspec.Struct, frozen=True, kw_only=True):
-    """An interface that an instance makes on ``base`` for its addresses (keepalived.conf(5), "use_vmac", "use_ipvlan").
+    """An interface that an instance creates on ``base`` for its VIPs (keepalived.conf(5), "use_vmac", "use_ipvlan").
 
-    A macvlan has a ``hardware_address`` of its own; an ipvlan has that of ``base``, and a ``mode``. Without a
-    ``group`` (ip-link(8)) it is in that of ``base``.
+    A macvlan has its own MAC address (``hardware_address``); an ipvlan shares that of ``base``, and has a ``mode``. Without a
+    ``group`` (ip-link(8)), the interface inherits the group of ``base``.
     """
 
     name: str
@@ -98,8 +98,8 @@ class VirtualLink(msgspec.Struct, frozen=True, kw_only=True):
 class GarpPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """Gratuitous ARP: ``repeat`` messages at takeover and after ``delay_s``; ``refresh_repeat`` every ``refresh_s``, 0: never.
 
-    ``interval_s`` is the pause between two messages, ``gna_interval_s`` that between neighbour advertisements. Addresses on
-    interfaces that adverts do not leave by are announced every ``elsewhere_s``: switches would forget where they are.
+    ``interval_s`` is the pause between ARP messages, and ``gna_interval_s`` the pause between neighbour advertisements. VIPs on
+    interfaces that send no adverts are announced every ``elsewhere_s``, so that switches do not age out their entries.
     """
 
     delay_s: float = 5.0
@@ -129,7 +129,7 @@ class VrrpNotify(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PeerLimits(msgspec.Struct, frozen=True):
-    """The times to live that adverts of a unicast peer may have left: others come from farther away than the peer is."""
+    """The accepted TTL range for a unicast peer's adverts. Adverts outside it did not travel the expected number of hops."""
 
     address: str
     min_ttl: int = 0
@@ -145,9 +145,9 @@ class VrrpTransport(msgspec.Struct, frozen=True):
 class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     """One virtual router. Empty ``unicast_peers`` means multicast; version 2 needs whole seconds in ``advert_interval_s``.
 
-    Adverts are of the IP version of ``multicast_group``, also where they are unicast. They are sent by ``advert_link``, one of
-    ``virtual_links``, so that they have its hardware address (RFC 9568 §7.3); if that is empty, by ``interface``. ``routes`` and
-    ``rules`` follow the addresses.
+    Adverts use the IP version of ``multicast_group``, even with unicast. They are sent on ``advert_link``, one of
+    ``virtual_links``, so that they carry its MAC address (RFC 9568 §7.3), or on ``interface`` if that is empty. ``routes`` and
+    ``rules`` are installed and removed with the VIPs.
     """
 
     name: str
@@ -161,9 +161,9 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     authentication: Authentication | None = None
     auth_hmac: AuthHmac | None = None
     addresses: tuple[VirtualAddress, ...] = ()
-    """Those that adverts list (``virtual_ipaddress``)."""
+    """VIPs that are listed in adverts (``virtual_ipaddress``)."""
     excluded_addresses: tuple[VirtualAddress, ...] = ()
-    """Those that adverts do not list, which have room for 255 of one IP version; with ``dual_stack`` those of the other too."""
+    """VIPs omitted from adverts, which hold at most 255 of one IP version; with ``dual_stack``, also those of the other."""
     source_address: str = ""
     unicast_peers: tuple[str, ...] = ()
     multicast_group: str = "224.0.0.18"
@@ -171,12 +171,12 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     preempt: bool = True
     preempt_delay_s: float = 0.0
     preempt_when_synced_s: float = 0.0
-    """How long a returning master waits for the connections of the other one; 0: not at all."""
+    """How long a returning master waits for connection sync before it preempts; 0 disables the wait."""
     preempt_failing_master: bool = False
-    """While a tracker with a weight fails, the priority is that of the last resort; ``nopreempt`` spares no such master."""
+    """While a weighted tracker fails, the priority drops to 1, and such a master is preempted despite ``nopreempt``."""
     down_timer_adverts: int = 3
     checksum_with_pseudo_header: bool = True
-    """Off with ``v3_checksum_as_v2``. It matters for version 3 over IPv4 alone."""
+    """Off with ``v3_checksum_as_v2``. It applies only to version 3 over IPv4."""
     skip_check_adv_addr: bool = False
     """Whether the address list is compared in the first advert of a master only."""
     lower_prio_no_advert: bool = False
@@ -190,13 +190,13 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
     notify_priority_changes: bool = False
     notify_deleted: bool = False
     accept: bool = True
-    """Off with ``no_accept``: the node itself does not answer at the addresses, only its virtual servers do."""
+    """Off with ``no_accept``: traffic to the VIPs is then accepted only by virtual servers, not by the node itself."""
     unicast_ttl: int = 255
     peer_limits: tuple[PeerLimits, ...] = ()
     old_unicast_checksum: bool = False
-    """Checksums of unicast adverts are those of keepalived before 1.3.7: over the multicast group."""
+    """Compute checksums of unicast adverts over the multicast group, as keepalived did before 1.3.7."""
     backup_after_stall: bool = False
-    """A master that was stalled for longer than backups wait assumes that another has taken over."""
+    """A master that stalled for longer than the backups' timeout assumes that another node has taken over."""
     unicast_fault_no_peer: bool = False
     owner_ignore_adverts: bool = False
     check_unicast_src: bool = False
@@ -214,17 +214,17 @@ class VrrpInstance(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def all_addresses(self) -> tuple[VirtualAddress, ...]:
-        """Its virtual addresses, then those that adverts exclude."""
+        """All VIPs: first the advertised ones, then the excluded ones."""
         return self.addresses + self.excluded_addresses
 
     @property
     def has_ah(self) -> bool:
-        """Whether adverts have the authentication header of IPsec."""
+        """Whether adverts have the IPsec authentication header."""
         return self.authentication is not None and self.authentication.type is AuthenticationType.AH
 
 
 def virtual_hardware_address(virtual_router_id: int, *, ipv6: bool) -> str:
-    """Return the hardware address of a virtual router (RFC 9568 §7.3). Each master has it, so that hosts need learn no other."""
+    """Return the virtual MAC address of a VRID (RFC 9568 §7.3). Every master uses it, so neighbours' caches stay valid."""
     return f"00:00:5e:00:0{2 if ipv6 else 1}:{virtual_router_id:02x}"
 
 
@@ -238,5 +238,5 @@ class SyncGroup(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_link_local(address: str) -> bool:
-    """Whether an IPv6 address is valid on its link alone (fe80::/10)."""
+    """Whether an IPv6 address is link-local (fe80::/10)."""
     return address[:3].lower() in ("fe8", "fe9", "fea", "feb") and address.index(":") == 4

@@ -1,6 +1,6 @@
-"""Where the dashboard, the API and the metrics are, and who may use them (``web``).
+"""Listen addresses and access control of the dashboard, the API and the metrics (``web``).
 
-Everybody with the token may see the dashboard and the metrics:
+Example: give read access to clients that have the token.
 
     web {
         listen 192.0.2.1 9165
@@ -16,15 +16,15 @@ import msgspec
 from relevo.model.endpoint import Endpoint
 
 DEFAULT_PORT = 9165
-"""That of the usual exporter of keepalived's metrics: what scrapes it finds ours."""
+"""The port of the common keepalived exporter, so that existing scrape configurations keep working."""
 
 
 class Web(msgspec.Struct, frozen=True, kw_only=True):
-    """TCP addresses and paths of Unix sockets to ``listen`` at; those are of the daemon's user alone, who may do everything.
+    """The TCP addresses to ``listen`` on, and Unix ``sockets``. Only the daemon's user can open the sockets, and has full access.
 
-    With a ``certificate`` (and its ``key``) all addresses speak TLS. ``read_token`` and ``write_token`` are files with what a
-    client must show to see or to change anything; without the second nobody changes anything over TCP. ``host_names`` are names
-    of this node that a browser may use, besides its addresses. ``keepalived_metrics`` adds those of keepalived's exporters.
+    With a ``certificate`` and its ``key``, all addresses use TLS. ``read_token`` and ``write_token`` are files with the tokens
+    for read and write access; without a write token, TCP clients cannot change anything. ``host_names`` are the names that a
+    browser may use for this node in addition to its addresses. ``keepalived_metrics`` adds the metrics of keepalived's exporters.
     """
 
     listen: tuple[Endpoint, ...] = ()
@@ -38,5 +38,5 @@ class Web(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def may_change(self) -> bool:
-        """Whether anybody can change anything by it."""
+        """Whether any client can have write access."""
         return bool(self.write_token or self.sockets)

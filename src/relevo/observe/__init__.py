@@ -1,1 +1,1 @@
-"""The read model: status, JSON, metrics and dumps all format a ``Snapshot``."""
+"""The read model: status output, JSON, metrics and dumps are all rendered from a ``Snapshot``."""

@@ -1,7 +1,7 @@
 """Builds the snapshots of virtual servers, real servers and checks.
 
-Each has two sources: health, orders and checks come from the balancer's pools, weights and counters from the data plane's table.
-A server that the plane lacks has weight 0 and no traffic. This module only reads; a new field is declared in ``snapshot``.
+Health, overrides and checks come from the balancer's pools; weights and counters come from the data plane's table. A server that
+is missing from the data plane has weight 0 and no traffic. This module is read-only; declare new fields in ``snapshot``.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from relevo.node.balancer.balancer import Balancer
 from relevo.node.balancer.checks import CheckKey, CheckRunner
 from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, ServiceSnapshot
 
-# They stand in for what the plane lacks: all counters are 0, and nobody reads their addresses.
+# Placeholders for entries that are missing from the data plane: all counters are 0, and the addresses are never read.
 _NO_SERVICE: Final = ServiceState(service=ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint("::"))))
 _NO_SERVER: Final = ServerState(server=ServerEntry(endpoint=Endpoint("::"), weight=0))
 
 
 class ServiceView(msgspec.Struct, frozen=True):
-    """``observed`` is the plane's table by service; ``offset`` converts monotonic times to Unix seconds."""
+    """``observed`` is the data plane's table by service; ``offset`` converts monotonic times to Unix seconds."""
 
     balancer: Balancer
     observed: Mapping[ServiceKey, ServiceState]
     offset: float
 
     def services(self) -> tuple[ServiceSnapshot, ...]:
-        """Return a snapshot of each service; for a group, one of each member."""
+        """Return a snapshot of each virtual server; a group yields one for each member."""
         pools = self.balancer.pools.values()
         return tuple(self._service(pool, key) for pool in pools for key in pool.service.keys)
 
@@ -66,14 +66,14 @@ class ServiceView(msgspec.Struct, frozen=True):
             listening=state.listening,
             refused=state.refused,
             shield=state.shield,
-            connections=state.traffic.connections,  # not the sum of its servers, of which some are gone
+            connections=state.traffic.connections,  # not the sum over the servers, which omits removed ones
             bytes_in=state.traffic.bytes_in,
             bytes_out=state.traffic.bytes_out,
             servers=tuple(self._servers(pool, key, state, waits)),
         )
 
     def _servers(self, pool: PoolMachine, key: ServiceKey, state: ServiceState, waits: bool) -> Iterator[ServerSnapshot]:
-        """Yield the real servers, then the sorry server if the plane has it."""
+        """Yield the real servers, then the sorry server if it is in the data plane."""
         service = pool.service
         in_plane = {entry.server.endpoint: entry for entry in state.servers}
         in_pool = {_with_port(declared, key): health for declared, health in pool.servers.items()}
@@ -86,7 +86,7 @@ class ServiceView(msgspec.Struct, frozen=True):
         endpoint = _with_port(service.sorry_server, key)
         if endpoint in in_plane and endpoint not in in_pool:  # a real server can be the sorry server too
             stand_in = ServerHealth(RealServer(endpoint=endpoint, forwarding=service.forwarding), since=pool.since)
-            unused = None if pool.uses_sorry else Reason(Why.STANDS_BY)  # ``sorry_server_inhibit`` keeps it in the plane
+            unused = None if pool.uses_sorry else Reason(Why.STANDS_BY)  # ``sorry_server_inhibit`` keeps it installed
             yield self._server(service, endpoint, stand_in, in_plane[endpoint], unused, sorry=True)
 
     def _server(
@@ -100,7 +100,7 @@ class ServiceView(msgspec.Struct, frozen=True):
         sorry: bool = False,
     ) -> ServerSnapshot:
         server, order = health.server, health.order
-        # Checks go by the declared endpoint, which may have no port.
+        # Checks are keyed by the configured endpoint, which may have no port.
         names = [CheckKey(service.name, server.endpoint, name) for name, _ in check_names(server)]
         runners = [self.balancer.services.checks.runners.get(name) for name in names]
         state = observed or _NO_SERVER
@@ -152,15 +152,15 @@ class ServiceView(msgspec.Struct, frozen=True):
 
 
 def _with_port(server: Endpoint, service: ServiceKey) -> Endpoint:
-    """Return a server as the plane has it: without a port it has that of its service, in a group that of each member."""
+    """Return a server's endpoint in the data plane: without a port, it inherits that of the service or group member."""
     return Endpoint(server.address, server.port or service.endpoint.port)
 
 
-# Why a server that is in service gets no new connections. Every face shows the one reason that the snapshot has of it.
+# Why a server that is up receives no new connections. All front ends display this one reason from the snapshot.
 
 
 def preferred_server(scheduler: str, observed: Mapping[Endpoint, ServerState]) -> ServerState | None:
-    """Return a server that gets connections before any of less weight does; ``None`` where the scheduler spreads them."""
+    """Return the server that the scheduler prefers to all with a lower weight; ``None`` if the scheduler spreads the load."""
     if scheduler not in ("fo", "ovf"):
         return None
     with_room = (state for state in observed.values() if not state.overloaded)
@@ -172,7 +172,7 @@ def preferred_server(scheduler: str, observed: Mapping[Endpoint, ServerState]) -
 def why_unused(
     pool: PoolMachine, health: ServerHealth, observed: ServerState | None, preferred: ServerState | None, *, waits: bool
 ) -> Reason | None:
-    """Return the cause that somebody would have to remove first; ``None`` for a server that is used, or out of service."""
+    """Return the first cause that keeps connections from a server; ``None`` if the server is in use or down."""
     if not health.up:
         return None
     if observed is not None and observed.server.weight:
@@ -191,10 +191,10 @@ def why_unused(
 
 
 def _passed_over(scheduler: str, observed: ServerState, preferred: ServerState | None) -> Reason | None:
-    """Return why the plane picks others although the server has weight."""
+    """Return why the scheduler skips a server that has a non-zero weight."""
     if observed.overloaded:
         return Reason(Why.OVERLOADED, (str(observed.server.upper_threshold),))
-    # Of equal weights the planes do not all pick the same one.
+    # Data planes break ties between equal weights differently.
     if preferred is not None and preferred.server.weight > observed.server.weight:
         return Reason(Why.OUTWEIGHED, (scheduler, str(preferred.server.endpoint)))
     return None

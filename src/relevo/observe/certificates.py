@@ -1,7 +1,7 @@
-"""The certificates of a node, and which of them somebody has to replace.
+"""Finds the TLS certificates that must be replaced.
 
-They are the dashboard's, those of the ``SSL`` block, and those that real servers show to checks. A check verifies none unless the
-file says so. So a server whose certificate has expired stays in service, while clients refuse it: that is why they are watched.
+This covers the certificates of the dashboard, of the ``SSL`` block, and those that real servers present to health checks. Checks
+verify certificates only if configured to, so a server with an expired certificate stays in service while clients reject it.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from relevo.observe.snapshot import CheckSnapshot, ServerSnapshot, Snapshot
 
 NOTICE_S: Final = 14 * 86400.0
 NOTICE_SHARE: Final = 0.25
-"""A certificate has to be replaced when less than ``NOTICE_S`` and less than this share of its life are left.
+"""A certificate must be replaced when its remaining validity is below both ``NOTICE_S`` and this fraction of its lifetime.
 
-Programs that renew certificates do so with a third left. With a quarter they have failed, be it one of 90 days or of six hours.
+Renewal tools act when a third is left, so a quarter means that renewal has failed, whether the lifetime is 90 days or 6 hours.
 """
 
 
 class Unfit(msgspec.Struct, frozen=True):
-    """A certificate that has to be replaced, why, and since when it is too late. ``felt``: clients get it, and it is not valid.
+    """A certificate that must be replaced, with the reason and the expiry time. ``felt``: it is invalid and served to clients.
 
-    ``shown_by`` are real servers, none for a file of this node. ``ask`` is the command that says more, or reads a new file.
+    ``shown_by`` lists real servers, and is empty for a local file. ``ask`` is the command that shows details or loads a new file.
     """
 
     name: str
@@ -39,7 +39,7 @@ class Unfit(msgspec.Struct, frozen=True):
 
 
 class Sighting(NamedTuple):
-    """A certificate that a server has shown to one of its checks."""
+    """A certificate that a server presented to one of its checks."""
 
     certificate: Certificate
     server: ServerSnapshot
@@ -47,17 +47,17 @@ class Sighting(NamedTuple):
 
     @property
     def reaches_clients(self) -> bool:
-        """Whether clients get it too: the server is in service, and was checked at the port to which they are sent."""
+        """Whether clients also get this certificate: the server is in service and was checked on its service port."""
         return self.server.gets_connections and self.check.target == self.server.endpoint
 
 
 def date(at: float) -> str:
-    """Format a time in UTC, in which certificates state theirs."""
+    """Format a time in UTC, the time zone that certificates use."""
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(at))
 
 
 def fault(certificate: Certificate, now: float) -> Why | None:
-    """Return why a certificate has to be replaced, ``None`` if it is well."""
+    """Return why a certificate must be replaced, or ``None``."""
     if now >= certificate.ends_at:
         return Why.CERTIFICATE_ENDED
     if now < certificate.begins_at:
@@ -67,7 +67,7 @@ def fault(certificate: Certificate, now: float) -> Why | None:
 
 
 def of_servers(snapshot: Snapshot) -> Iterator[Sighting]:
-    """Yield the certificates that checks have met."""
+    """Yield the certificates that servers presented to health checks."""
     for service in snapshot.balancer.services:
         for server in service.servers:
             for check in server.checks:
@@ -76,12 +76,12 @@ def of_servers(snapshot: Snapshot) -> Iterator[Sighting]:
 
 
 def unfit(snapshot: Snapshot) -> Iterator[Unfit]:
-    """Yield the certificates that have to be replaced. Servers with one of the same name are one problem."""
+    """Yield the certificates that must be replaced. Servers whose certificates have the same name are grouped."""
     now = snapshot.taken_at
     for certificate in (snapshot.web_certificate, *snapshot.balancer.certificates):
         if certificate is not None and (why := fault(certificate, now)) is not None:
             yield _unfit(certificate, why, "relevo reload")
-    # By the reason too: one server that was forgotten at the last renewal must not hide behind those that end soon.
+    # Also group by reason, so that one expired certificate is not hidden among those that expire soon.
     alike: dict[tuple[str, Why], list[Sighting]] = {}
     for sighting in of_servers(snapshot):
         if (why := fault(sighting.certificate, now)) is not None:
@@ -89,7 +89,7 @@ def unfit(snapshot: Snapshot) -> Iterator[Unfit]:
     for (_, why), sightings in alike.items():
         soonest = min((sighting.certificate for sighting in sightings), key=lambda certificate: certificate.ends_at)
         servers = tuple(dict.fromkeys(sighting.server.endpoint for sighting in sightings))
-        is_valid = why is Why.CERTIFICATE_ENDS  # it ends soon, and has not yet
+        is_valid = why is Why.CERTIFICATE_ENDS  # expires soon, but has not expired yet
         felt = not is_valid and any(sighting.reaches_clients for sighting in sightings)
         yield _unfit(soonest, why, f"relevo explain {servers[0]}", servers, felt=felt)
 

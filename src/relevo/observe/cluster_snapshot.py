@@ -1,6 +1,6 @@
-"""Snapshots of the directors that work at the same time as this one: what each says of itself in its last message.
+"""Builds snapshots of the cluster nodes from the last hello of each.
 
-``now`` and the times of the balancer are monotonic; ``offset`` makes Unix seconds of them.
+``now`` and the balancer's timestamps are monotonic; ``offset`` converts them to Unix seconds.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from relevo.observe.snapshot import DirectorPeerSnapshot, SilentDirectorSnapshot
 
 
 def silent(balancer: Balancer, now: float, offset: float) -> tuple[SilentDirectorSnapshot, ...]:
-    """Return the directors that should be heard and are not."""
+    """Return the configured peers that are unreachable."""
     return tuple(
         SilentDirectorSnapshot(address=address, name=name, since_at=since + offset)
         for address, (name, since) in sorted(balancer.cluster.roster.silent.items())
@@ -22,7 +22,7 @@ def silent(balancer: Balancer, now: float, offset: float) -> tuple[SilentDirecto
 
 
 def members(balancer: Balancer, now: float, offset: float) -> tuple[DirectorPeerSnapshot, ...]:
-    """Return this director and all that are heard; none without ``directors``."""
+    """Return this node and all reachable peers; empty if ``directors`` is not configured."""
     if not balancer.configuration.directors.addresses:
         return ()
     cluster, announced = balancer.cluster, balancer.routes.announced()

@@ -4,7 +4,7 @@
     - virtual_servers 10.0.0.1:80 real_servers 10.0.0.6:80
     + virtual_servers 10.0.0.1:80 real_servers 10.0.0.7:80
 
-It compares the models, so comments and spellings make no difference. A new field of the model needs no change here.
+The models are compared, so comments and alternative spellings are ignored. New model fields need no change here.
 """
 
 from __future__ import annotations
@@ -19,36 +19,36 @@ from relevo.model.secret import MASK, SECRETS
 from relevo.observe.redacted_config import masked
 
 NAMES: Final = ("name", "endpoint", "address", "path")
-"""Fields that identify an element of a list, the first that it has; elements without one are compared by position."""
+"""Fields that identify a list element; the first one present is used. Elements with none are compared by position."""
 
 
 class Difference(msgspec.Struct, frozen=True):
-    """One difference."""
+    """One difference between the active configuration and the new one."""
 
     path: tuple[str, ...]
-    """Leads from the outermost declaration to the field."""
+    """Path from the top-level block to the setting."""
     former: Any
-    """Its value now; ``None`` if it is absent."""
+    """Value in the active configuration; ``None`` if the setting is absent."""
     latter: Any
-    """Its value after the reload; ``None`` if it is absent."""
+    """Value after the reload; ``None`` if the setting is absent."""
 
     def __str__(self) -> str:
         place = " ".join(self.path)
         if self.former is not None and self.latter is not None:
             return f"~ {place}:{_shown(self.former)} →{_shown(self.latter)}"
         sign, value = ("+", self.latter) if self.former is None else ("-", self.former)
-        # An element of a list is in the path already. It may have come through JSON, which has lists for tuples.
+        # The path already names a list element. After a JSON round trip, a tuple arrives as a list.
         is_its_name = _name(tuple(value) if isinstance(value, list) else value) == self.path[-1]
         return f"{sign} {place}" if is_its_name else f"{sign} {place}{_shown(value)}"
 
 
 def differences(former: Configuration, latter: Configuration) -> list[Difference]:
-    """Return what differs, in the order of the model. A list with the same elements in another order is a difference too."""
+    """Return the differences in model order. A reordered list is also a difference."""
     return list(_compare(former, latter, ()))
 
 
 def _compare(former: Any, latter: Any, path: tuple[str, ...]) -> Iterator[Difference]:
-    """Yield the differences of two values at ``path``, down to single fields; ``None`` is an absent one."""
+    """Yield the differences between two values at ``path``, down to single fields; ``None`` means absent."""
     if former == latter:
         return
     if isinstance(former, msgspec.Struct) and isinstance(latter, msgspec.Struct):
@@ -61,21 +61,21 @@ def _compare(former: Any, latter: Any, path: tuple[str, ...]) -> Iterator[Differ
             yield from _compare(before.get(key), after.get(key), (*path, key))
         if before == after:  # the elements are the same: their order differs
             yield Difference(path, list(before), list(after))
-    elif path[-1] in SECRETS:  # a secret is said to differ, and never shown
+    elif path[-1] in SECRETS:  # report that a secret changed, never its value
         yield Difference(path, former and MASK, latter and (f"another {MASK}" if former else MASK))
     else:
-        # Only what differs becomes plain values: the daemon compares at every reload, and may have ten thousand servers.
+        # Convert only differing values to built-in types: this runs at every reload, possibly for 10,000 servers.
         yield Difference(path, masked(msgspec.to_builtins(former)), masked(msgspec.to_builtins(latter)))
 
 
 def _fields(value: msgspec.Struct) -> dict[str, Any]:
-    """Return the fields of a structure, and its tag: two kinds of check may have equal fields."""
+    """Return the fields of a struct and its tag, because two check types may have identical fields."""
     tag = value.__struct_config__.tag
     return ({} if tag is None else {"type": tag}) | msgspec.structs.asdict(value)
 
 
 def _by_name(elements: tuple[Any, ...]) -> dict[str, Any]:
-    """Return the elements by what identifies them; a second one of a name, and one without, by its number."""
+    """Index the elements by name; duplicates and unnamed elements are indexed by position."""
     named: dict[str, Any] = {}
     for number, element in enumerate(elements, 1):
         if isinstance(element, msgspec.Struct):
@@ -94,9 +94,9 @@ def _name(value: Any) -> str:
 
 
 def _shown(value: Any) -> str:
-    """Return a value as words of a line, each with a blank before it."""
+    """Format a value as words, each preceded by a space."""
     if isinstance(value, dict):
-        return ""  # its path says enough
+        return ""  # the path is sufficient
     if isinstance(value, list):
         return "".join(_shown(part) for part in value)
     if isinstance(value, bool):

@@ -1,17 +1,17 @@
-"""When a counter of the data plane has last grown: planes keep no times."""
+"""Tracks when a data plane counter last increased, because data planes keep no timestamps."""
 
 from __future__ import annotations
 
 
 class Growth:
-    """Follows one counter. What it has at the first look may be of any age, since planes outlive daemons."""
+    """Tracks one counter. The first sample has an unknown age, because a data plane can survive a daemon restart."""
 
     def __init__(self) -> None:
         self.at: float | None = None
         self._count: int | None = None
 
     def see(self, count: int, now: float) -> None:
-        """Record a look at the counter."""
+        """Record a sample of the counter."""
         if self._count is not None and count > self._count:
             self.at = now
         self._count = count

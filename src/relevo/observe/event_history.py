@@ -1,7 +1,7 @@
-"""What happened on a node, kept in memory: the latest events, numbered in their order.
+"""In-memory history of a node's most recent events, numbered in sequence.
 
-Clients ask for what follows the last number that they have. Each daemon counts from 1, so an answer says also when it began
-(``schema.EventList``).
+Clients request the events after the last number that they received. Each daemon run counts from 1, so a response also contains
+the daemon's start time (``schema.EventList``).
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from relevo.model.reason import Reason
 from relevo.observe.service_names import is_part, server_and_service
 
 MAX_SERVER_EVENTS: Final = 10_000
-"""Events of real servers that are kept: a rack of ten thousand may fail at once, and must not push out the rest."""
+"""Maximum number of real server events. They have their own limit, so that a mass failure cannot evict other events."""
 MAX_OTHER_EVENTS: Final = 2_000
-"""Events of everything else that are kept."""
+"""Maximum number of all other events."""
 EXPLAINED: Final = "EXPLAINED"
-"""State in the event of a former master whose cause has become known: the takeovers from it have a better reason now."""
+"""Event state for a previous master whose failure cause has been found; the takeover reasons have been updated."""
 
 
 class EventKind(enum.StrEnum):
-    """What an event is about; ``Event.name`` is its name."""
+    """The type of object that an event refers to; ``Event.name`` identifies the object."""
 
     DAEMON = "daemon"
     WORKER = "worker"
@@ -47,28 +47,28 @@ class EventKind(enum.StrEnum):
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that changed."""
+    """A state change or other occurrence on a node."""
 
     number: int
-    """Counts the events of this daemon from 1; 0 for one of a former daemon."""
+    """Sequence number, from 1 in each daemon run; 0 for an event of a previous run."""
     at: float
-    """When it happened."""
+    """Time of the event."""
     kind: EventKind
-    """What it is about."""
+    """Type of object that the event refers to."""
     name: str
-    """What changed: an instance, a virtual server, a worker, or what a request asked for."""
+    """Name of the object, such as a VRRP instance, virtual server or worker; for a request, the requested operation."""
     state: str
-    """What that is since then."""
+    """New state of the object."""
     reason: str = ""
-    """Why; of a request, who sent it."""
+    """Reason for the change; for a request, the user who sent it."""
     server: str = ""
-    """The real server, if it is one that changed; ``name`` is then its virtual server."""
+    """The real server that changed, if any; ``name`` is then its virtual server."""
     why: Reason | UnsetType = UNSET
-    """The reason as a value, where the daemon has found it out itself."""
+    """Machine-readable form of ``reason``; absent unless the daemon determined the reason itself."""
 
 
 def concerns(event: Event, names: Collection[str], kinds: Collection[str]) -> bool:
-    """Whether an event is of one of these kinds, and about one of these names or parts of names. Without any, all are."""
+    """Whether an event has one of the ``kinds`` and matches one of the ``names`` by substring. An empty filter matches all."""
     if kinds and event.kind not in kinds:
         return False
     return not names or any(_is_about(event, *server_and_service(name)) for name in names)
@@ -81,7 +81,7 @@ def _is_about(event: Event, name: str, of_service: str) -> bool:
 
 
 class History:
-    """The latest events: those of real servers are many, and have a limit of their own."""
+    """The most recent events. Real server events are numerous, so they have a separate limit."""
 
     def __init__(self) -> None:
         self.last = 0
@@ -89,7 +89,7 @@ class History:
         self._others: deque[Event] = deque(maxlen=MAX_OTHER_EVENTS)
 
     def add(self, at: float, kind: EventKind, name: str, state: str, reason: str | Reason = "", server: str = "") -> Event:
-        """Keep an event, and return it."""
+        """Store an event and return it."""
         self.last += 1
         why = reason if isinstance(reason, Reason) else UNSET
         event = Event(number=self.last, at=at, kind=kind, name=name, state=state, reason=str(reason), server=server, why=why)
@@ -97,7 +97,7 @@ class History:
         return event
 
     def amend(self, name: str, former: Reason, reason: Reason) -> Event | None:
-        """Give the last transition of an instance that had the ``former`` reason a better one; return it if it is still kept."""
+        """Replace the reason of the instance's last transition that matches; return the event if it is still stored."""
         for age, event in enumerate(reversed(self._others), 1):
             if event.name == name and event.why == former:
                 self._others[-age] = msgspec.structs.replace(event, reason=str(reason), why=reason)
@@ -113,7 +113,7 @@ class History:
         return list(islice(self._backwards(0), limit))[::-1]
 
     def _backwards(self, after: int) -> Iterator[Event]:
-        # Most clients have all but the last few: these are found without a walk through twelve thousand.
+        # Most clients need only the last few events, so iterate from the newest instead of scanning all 12,000.
         newest_first = heapq.merge(reversed(self._servers), reversed(self._others), key=lambda event: -event.number)
         for event in newest_first:
             if event.number <= after:

@@ -1,13 +1,13 @@
-"""The verdict on a node: its problems, worst first, each with its reason and the command that says more.
+"""The health of a node: its problems, worst first, each with a reason and a command that shows details.
 
     2 problems: 1 critical, 1 warning
-    CRITICAL TCP 192.0.2.80:80 is down: 2 of 2 servers fail: TCP_CHECK: connection refused, for 12 s
+    CRITICAL TCP 192.0.2.80:80 is down: 2 of 2 servers down: TCP_CHECK: connection refused, for 12 s
       relevo explain 192.0.2.80:80
-    WARNING director lb2 is silent: if this node fails, it may not take over, for 4 min 0 s
+    WARNING director lb2 is unreachable and may not take over if this node fails, for 4 min 0 s
       relevo cluster status
 
-``shown`` derives conditions from the state in a snapshot; ``verdict`` adds those that the daemon holds (``model.condition``).
-A state that is configured, or ordered by an administrator, is no problem. A new rule is a function in the list of ``shown``.
+``shown`` derives problems from the state in a snapshot; ``verdict`` adds those that the daemon has raised (``model.condition``).
+A state that results from the configuration or an override is not a problem. To add a rule, add a function to ``shown``.
 """
 
 from __future__ import annotations
@@ -30,24 +30,26 @@ from relevo.observe.snapshot import InstanceSnapshot, MailSnapshot, ServerSnapsh
 from relevo.wire.hello import MAX_NAME, shortened
 
 HANDED_OVER_S: Final = 5.0
-"""Seconds after which no other director says any more that it is master of an instance that has moved here."""
+"""Seconds after a takeover by which the previous master has stopped reporting itself as master."""
 ORDERED_OUT: Final = ("drain", "maint")
-"""Orders for a server after which nobody misses it."""
+"""Override modes in which a server that is down is not a problem."""
 _FAILS: Final = {"interface": "interface_down", "script": "script_failed", "process": "process_missing", "bfd": "bfd_down"}
-"""The reason for a tracker that is down, by its kind. A file has a number, no failure; a virtual server is a problem itself."""
+"""Reason kinds for failed trackers. A file has a value instead of a status, and a virtual server raises its own problem."""
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """``level`` is that of the worst problem; those come first, and the latest of them before older ones."""
+    """Health of a node. ``level`` is the severity of the worst problem. ``problems`` are sorted by severity, then newest
+    first.
+    """
 
     level: Level
     problems: tuple[Condition, ...] = ()
     unchecked: int = 0
-    """Servers that get clients before their first check. That is no problem, and nobody knows them to be well."""
+    """Number of servers that receive traffic before their first health check. Their status is unknown, which is not a problem."""
 
 
 def verdict(snapshot: Snapshot) -> Verdict:
-    """Return the problems of a node."""
+    """Return the health of a node."""
     held = {(condition.kind, condition.subject): condition for condition in snapshot.conditions}
     derived = []
     for condition in shown(snapshot):
@@ -59,13 +61,13 @@ def verdict(snapshot: Snapshot) -> Verdict:
 
 
 def shown(snapshot: Snapshot) -> Iterator[Condition]:
-    """Yield the conditions that the state of a node shows, each subject by itself."""
+    """Yield the problems that can be derived from a snapshot, one per subject."""
     for rule in (_node, _bgp, _starting, _cluster, _instances, _services, _hindered, _denied, _attacked, _certificates):
         yield from rule(snapshot)
 
 
 def _completed(condition: Condition, held: Condition | None, snapshot: Snapshot) -> Condition:
-    """Add to a condition what the daemon knows of it besides: since when it lasts, and the reason of whoever holds it too."""
+    """Add the start time to a derived problem, and the reason of a raised problem with the same kind and subject."""
     if held is not None:
         why = several(reason for reason in (condition.why, held.why) if reason)
         condition = replace(condition, why=why, reason=str(why), since_at=held.since_at)
@@ -74,11 +76,11 @@ def _completed(condition: Condition, held: Condition | None, snapshot: Snapshot)
     return condition
 
 
-# -- the node itself --------------------------------------------------------------------------------------------------
+# -- local node -------------------------------------------------------------------------------------------------------
 
 
 def _node(snapshot: Snapshot) -> Iterator[Condition]:
-    # A worker that does not answer leaves its side of the snapshot empty, though the file configures something.
+    # An unresponsive worker leaves its part of the snapshot empty, even if the configuration is not.
     works = any(worker.role in ("director", "balancer") for worker in snapshot.workers)
     if not (works or snapshot.director.instances or snapshot.balancer.services or snapshot.bgp.routes):
         yield Condition.of(Level.WARNING, Kind.NOTHING_CONFIGURED, snapshot.file, ask=f"relevo check {snapshot.file}")
@@ -101,7 +103,7 @@ def _node(snapshot: Snapshot) -> Iterator[Condition]:
 
 
 def _alerts(subject: str, queue: MailSnapshot) -> Iterator[Condition]:
-    if queue.waiting and queue.last_error:  # without an error it is on its way
+    if queue.waiting and queue.last_error:  # without an error, delivery is in progress
         why = Reason(Why.OF, (Reason(Why.ALERTS_WAIT, (str(queue.waiting),)), queue.last_error))
         yield Condition.of(Level.WARNING, Kind.ALERTS_STUCK, subject, why, ask="relevo alert test")
 
@@ -110,13 +112,13 @@ def _bgp(snapshot: Snapshot) -> Iterator[Condition]:
     if snapshot.bgp.error:
         yield Condition.of(Level.CRITICAL, Kind.ROUTES_FAIL, snapshot.bgp.daemon, snapshot.bgp.error)
     for route in snapshot.bgp.routes:
-        if route.reason in ("different", "flapping"):  # the other reasons are meant, or are problems themselves
+        if route.reason in ("different", "flapping"):  # other reasons are intended, or raise their own problem
             ask = f"relevo explain {route.prefix}"
             yield Condition.of(Level.WARNING, Kind.ROUTE_UNHEARD, route.prefix, route.detail, since_at=route.since_at, ask=ask)
 
 
 def _starting(snapshot: Snapshot) -> Iterator[Condition]:
-    """Yield what has had no time to fail: nothing is known to be wrong with it, and that is not "all is well"."""
+    """Yield the instances and services that are still starting: their health is unknown, so the node must not report ok."""
     for router in snapshot.director.instances:
         cause = router.why.kind if router.why else ""
         no_master_yet = router.state == "BACKUP" and cause == Why.STARTED and not router.master_address
@@ -130,7 +132,7 @@ def _starting(snapshot: Snapshot) -> Iterator[Condition]:
             yield Condition.of(Level.WARNING, Kind.STARTING, title(service), why, since_at=service.since_at, ask=_ask(service))
 
 
-# -- other directors, and synchronisation with them -------------------------------------------------------------------
+# -- peers and connection sync ----------------------------------------------------------------------------------------
 
 
 def _cluster(snapshot: Snapshot) -> Iterator[Condition]:
@@ -152,7 +154,7 @@ def _synchronisation(sync: SyncState) -> Iterator[Condition]:
     ask = "relevo sync status"
     if sync.problem:
         yield Condition.of(Level.WARNING, Kind.SYNC_FAILS, "synchronisation", sync.problem, ask=ask)
-    elif sync.in_sync is False and SyncRole.MASTER not in sync.roles:  # None: the plane cannot know
+    elif sync.in_sync is False and SyncRole.MASTER not in sync.roles:  # None: unknown to the data plane
         behind = [director.address for director in sync.directors if director.missing_here]
         why = Reason(Why.CONNECTIONS_MISSING, (_first_names(behind),)) if behind else Reason(Why.NO_MASTER_HEARD)
         yield Condition.of(Level.WARNING, Kind.SYNC_INCOMPLETE, "synchronisation", why, ask=ask)
@@ -165,13 +167,13 @@ def _instances(snapshot: Snapshot) -> Iterator[Condition]:
     for router in snapshot.director.instances:
         ask = f"relevo explain {router.name}"
         if router.state == "FAULT":
-            # Clients feel nothing as long as another node has the addresses.
+            # Clients are unaffected while another node holds the VIPs.
             level = Level.WARNING if router.master_address or _other_masters(router, snapshot) else Level.CRITICAL
             why = router.why or "; ".join(router.faults) or router.reason
             yield Condition.of(level, Kind.INSTANCE_FAULT, router.name, why, since_at=router.since_at, ask=ask)
         if rival := _rival_by_adverts(router, snapshot.taken_at) or _rival_by_hellos(router, snapshot):
             yield Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, router.name, rival, ask=ask)
-        # A tracker with a weight moves the address only if another node outranks this one then, and may preempt.
+        # A weighted tracker causes a failover only if another node then has a higher priority and may preempt.
         down = [tracker for tracker in router.trackers if tracker.value == 0 and not tracker.reverse]
         failures = [Reason(_FAILS[tracker.kind], (tracker.name,)) for tracker in down if tracker.kind in _FAILS]
         if failures and router.state != "FAULT":
@@ -179,18 +181,18 @@ def _instances(snapshot: Snapshot) -> Iterator[Condition]:
 
 
 def _rival_by_adverts(router: InstanceSnapshot, now: float) -> Reason | None:
-    """Return who else sends adverts while this node is master, and why they are dropped; ``None`` if nobody does."""
+    """Return the source of rejected adverts while this node is master, and why they are dropped; ``None`` if there is none."""
     last = router.dropped
-    # A master sends at its own pace, which may be the very thing that differs. One stray packet counts for seconds.
+    # Use the sender's own advert interval, which may be the mismatched setting. A single stray packet expires in seconds.
     if router.state != "MASTER" or last is None or now - last.at > max(HANDED_OVER_S, 3.5 * last.pace_s):
         return None
     return Reason(Why.OF, (Reason(Why.ADVERTS_DROPPED, (last.source,)), last.reason))
 
 
 def _rival_by_hellos(router: InstanceSnapshot, snapshot: Snapshot) -> Reason | None:
-    """Return the directors that say that they are master too, though neither hears the other's adverts.
+    """Return the peers that also report being master although no adverts pass between the nodes.
 
-    For a moment both may be right: who has taken over is heard before the former master has said that it is none.
+    A brief overlap is normal: after a takeover, the previous master takes a moment to report that it has stepped down.
     """
     if router.state != "MASTER" or snapshot.taken_at - router.since_at < HANDED_OVER_S:
         return None
@@ -199,8 +201,8 @@ def _rival_by_hellos(router: InstanceSnapshot, snapshot: Snapshot) -> Reason | N
 
 
 def _other_masters(router: InstanceSnapshot, snapshot: Snapshot) -> list[str]:
-    """Return the other directors that say that they are master of an instance."""
-    name = shortened(router.name, MAX_NAME)  # as a hello has it
+    """Return the peers that report being master of an instance."""
+    name = shortened(router.name, MAX_NAME)  # as sent in hellos
     return [director.name for director in snapshot.balancer.directors[1:] if name in director.masters]
 
 
@@ -208,7 +210,7 @@ def _other_masters(router: InstanceSnapshot, snapshot: Snapshot) -> list[str]:
 
 
 def _services(snapshot: Snapshot) -> Iterator[Condition]:
-    """Yield the services that lack servers. Many that lack the same hosts get one reason, and so become one problem."""
+    """Yield the services with failed servers. Many services that share failed hosts get one reason, so they are grouped."""
     by_cause: dict[tuple[Kind, tuple[str, ...]], list[tuple[Condition, ServiceSnapshot]]] = {}
     for service in snapshot.balancer.services:
         if condition := _service_condition(service):
@@ -220,7 +222,7 @@ def _services(snapshot: Snapshot) -> Iterator[Condition]:
             continue
         why = Reason(Why.HOSTS_FAIL, (_first_names(addresses),))
         _, first_service = affected[0]
-        if check := worst_check(_failing(first_service)[0]):  # one failed check stands for all
+        if check := worst_check(_failing(first_service)[0]):  # one failed check represents all
             why = Reason(Why.OF, (why, check))
         yield from (replace(condition, why=why, reason=str(why)) for condition, _ in affected)
 
@@ -238,7 +240,7 @@ def _service_condition(service: ServiceSnapshot) -> Condition | None:
         level, kind = Level.WARNING, Kind.SERVERS_DOWN
     else:
         return None
-    # Servers that fail explain a service that is down; one that is up and lacks clients has its reason in the plane.
+    # Failed servers explain a service that is down. If the service is up but not listening, the data plane has the reason.
     why = listen_error if listen_error and (service.up or not failing) else _why_failing(service, failing)
     since_at = max((server.since_at for server in failing), default=None) if service.up else service.since_at
     return Condition.of(level, kind, title(service), why, since_at=since_at, ask=_ask(service))
@@ -249,7 +251,7 @@ def _failing(service: ServiceSnapshot) -> list[ServerSnapshot]:
 
 
 def _why_failing(service: ServiceSnapshot, failing: list[ServerSnapshot]) -> Reason:
-    """Count the servers that are out, and name those that fail: ``1 of 2 servers fail: 10.0.0.2:80 TCP_CHECK: …``."""
+    """Count the unavailable servers and list the failed ones: ``1 of 2 servers down: 10.0.0.2:80 TCP_CHECK: …``."""
     total = len(service.real_servers)
     if not total:
         return Reason(Why.NO_SERVERS)
@@ -258,13 +260,13 @@ def _why_failing(service: ServiceSnapshot, failing: list[ServerSnapshot]) -> Rea
         counts.append(Reason(Why.SERVERS_FAIL, (str(len(failing)), str(total))))
     if ordered := sum(server.order in ORDERED_OUT for server in service.real_servers):
         counts.append(Reason(Why.SERVERS_ORDERED_OUT, (str(ordered),)))
-    if not counts:  # all servers are in, and still miss the quorum
+    if not counts:  # all servers are up, but their weight is below the quorum
         return Reason(Why.TOO_LITTLE_WEIGHT)
     head = Reason(Why.AND, tuple(counts)) if len(counts) > 1 else counts[0]
-    by_result: dict[Reason | None, list[str]] = {}  # a rack that fails has one reason, and not hundreds
+    by_result: dict[Reason | None, list[str]] = {}  # a failed rack gets one reason, not hundreds
     for server in failing:
         by_result.setdefault(worst_check(server), []).append(server.endpoint)
-    if len(failing) == total > 1 and len(by_result) == 1:  # where all fail in the same way, their names say nothing more
+    if len(failing) == total > 1 and len(by_result) == 1:  # all fail in the same way, so omit their names
         details = [result for result in by_result if result is not None]
     else:
         named = [(_first_names(endpoints), result) for result, endpoints in by_result.items()][:MAX_NAMED]
@@ -273,7 +275,7 @@ def _why_failing(service: ServiceSnapshot, failing: list[ServerSnapshot]) -> Rea
 
 
 def _hindered(snapshot: Snapshot) -> Iterator[Condition]:
-    """Yield the checks that this node cannot run; equal ones of several services once."""
+    """Yield the checks that cannot run on this node. A check shared by several services is reported once."""
     hindered = {f"{check.kind} {check.target}": check for check in snapshot.balancer.checks if check.is_hindered}
     for subject, check in hindered.items():
         yield Condition.of(Level.WARNING, Kind.CHECK_NOT_RUN, subject, check.why or None)
@@ -292,12 +294,12 @@ def _attacked(snapshot: Snapshot) -> Iterator[Condition]:
         shield = service.shield
         if shield is None:
             continue
-        if shield.above and shield.up:  # one that is always up (0) is as configured
-            why = f"{shield.strangers_per_s} SYNs a second of unknown clients"
+        if shield.above and shield.up:  # an always-on challenge (0) is not a problem
+            why = f"{shield.strangers_per_s} SYNs per second from unverified clients"
             since_at = shield.since_at
             yield Condition.of(Level.WARNING, Kind.UNDER_ATTACK, title(service), why, since_at=since_at, ask=_ask(service))
         if shield.offenders:
-            why = _first_names([f"{offender.source} {offender.refused} times" for offender in shield.offenders])
+            why = _first_names([f"{offender.source} ({offender.refused} rejected)" for offender in shield.offenders])
             yield Condition.of(Level.WARNING, Kind.SOURCES_LIMITED, title(service), why, ask=_ask(service))
 
 
@@ -315,7 +317,7 @@ def _certificates(snapshot: Snapshot) -> Iterator[Condition]:
 
 
 def _ask(service: ServiceSnapshot) -> str:
-    """Return the command that explains a virtual server. One with a firewall mark has no address by which it could be named."""
+    """Return the command that explains a virtual server. A firewall mark service has no address, so its name is used."""
     return f"relevo explain '{service.name}'" if service.mark else f"relevo explain {service.endpoint}"
 
 

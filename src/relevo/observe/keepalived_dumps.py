@@ -1,7 +1,7 @@
-"""What keepalived writes when it is asked by a signal (keepalived(8), "SIGNALS"), in its own words: probes and exporters read it.
+"""The dump files that keepalived writes on a signal (keepalived(8), "SIGNALS"), in its format, for probes and exporters.
 
-The lines are those of keepalived 2.2.7, as far as Relevo knows what they say; ``vrrp_data.c``, ``vrrp_print.c`` and
-``vrrp_json.c`` have them. Readers take them apart by their words and blanks; a test compares them with those of a real one.
+The lines follow keepalived 2.2.7 (``vrrp_data.c``, ``vrrp_print.c``, ``vrrp_json.c``) wherever Relevo has the data. Consumers
+parse them by words and whitespace; a test compares them with the output of a real keepalived.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from relevo.model import Configuration, VirtualAddress, VrrpInstance, VrrpScript
 from relevo.observe.snapshot import InstanceSnapshot, Snapshot
 
 STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "LEAVING": 2, "HANDING_OVER": 2}
-"""The states of a machine by keepalived's numbers; one that leaves still has its addresses."""
+"""keepalived's number for each VRRP state. An instance that is stepping down still holds its VIPs."""
 NAMES: Final = ("INIT", "BACKUP", "MASTER", "FAULT")
-"""keepalived's names of these numbers."""
+"""keepalived's state names, by number."""
 COUNTERS: Final = {
     "packet_len_err": ("truncated", "length"),
     "advert_interval_err": ("interval",),
@@ -28,16 +28,16 @@ COUNTERS: Final = {
     "authtype_mismatch": (),
     "auth_failure": ("authentication", "sequence_number"),
 }
-"""keepalived's counters of adverts that it drops, and the reasons that count for each."""
+"""keepalived's counters of dropped adverts, and the rejection reasons that each one includes."""
 
 
 def dropped(state: InstanceSnapshot, counter: str) -> int:
-    """Return how many adverts one of keepalived's ``COUNTERS`` has."""
+    """Return the value of one of keepalived's ``COUNTERS``."""
     return sum(state.refused.get(reason, 0) for reason in COUNTERS[counter])
 
 
 def _paired(configuration: Configuration, snapshot: Snapshot) -> Iterator[tuple[VrrpInstance, InstanceSnapshot]]:
-    """Yield the declaration of each instance with its state. During a reload one of both may be missing."""
+    """Yield the configuration and state of each instance. During a reload, either may be missing."""
     declared = {instance.name: instance for instance in configuration.vrrp_instances}
     return ((declared[state.name], state) for state in snapshot.director.instances if state.name in declared)
 
@@ -101,7 +101,7 @@ def _instance(declared: VrrpInstance, state: InstanceSnapshot) -> Iterator[str]:
 
 
 def _address(address: VirtualAddress, declared: VrrpInstance, state: InstanceSnapshot) -> str:
-    """Format a virtual address: ``192.0.2.80/24 dev eth0 scope global set``."""
+    """Format a VIP: ``192.0.2.80/24 dev eth0 scope global set``."""
     ipv6 = ":" in address.address
     is_host = address.prefix_length == (128 if ipv6 else 32)
     words = [address.address if is_host else str(address)]
@@ -116,7 +116,7 @@ def _address(address: VirtualAddress, declared: VrrpInstance, state: InstanceSna
 
 
 def _script(script: VrrpScript, instances: Iterable[InstanceSnapshot]) -> Iterator[str]:
-    # A snapshot has the result of a script only with the instances that track it.
+    # A snapshot contains a script's result only under the instances that track it.
     trackers = (tracker for state in instances for tracker in state.trackers if tracker.kind == "script")
     good = any(tracker.value == 1 for tracker in trackers if tracker.name == script.name)
     yield f" VRRP Script = {script.name}"
@@ -204,5 +204,5 @@ def _json(declared: VrrpInstance, state: InstanceSnapshot) -> dict[str, Any]:
         "pri_zero_sent": state.priority_zero_sent,
         **{name: dropped(state, name) for name in COUNTERS},
     }
-    # keepalived leaves empty lists out.
+    # keepalived omits empty lists.
     return {"data": {name: value for name, value in fields.items() if value != []}, "stats": counters}

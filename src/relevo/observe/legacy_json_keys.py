@@ -1,4 +1,4 @@
-"""Names that JSON outputs had in the first release: programs that read them go on working. New ones read the present names."""
+"""JSON keys of the first release, kept for existing consumers. New programs should use the current keys."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 
 def with_former_names(configuration: dict[str, Any]) -> dict[str, Any]:
-    """Add the former names to a configuration as plain values, and return it."""
+    """Add the legacy keys to a configuration in built-in types, and return it."""
     processes = configuration["global_defs"]["processes"]
     configuration["global_defs"]["vrrp_realtime_priority"] = processes["director"]["realtime_priority"]
     for instance in configuration["vrrp_instances"]:
@@ -14,5 +14,5 @@ def with_former_names(configuration: dict[str, Any]) -> dict[str, Any]:
         instance["track_interfaces"] = [{name: tracker[name] for name in ("name", "weight", "reverse")} for tracker in interfaces]
     for service in configuration["virtual_servers"]:
         for check in (check for server in service["real_servers"] for check in server["checks"] if check["type"] == "HTTP_GET"):
-            check["fast_recovery"] = False  # every server is asked for all its pages at once
+            check["fast_recovery"] = False  # each check always requests all of its URLs
     return configuration

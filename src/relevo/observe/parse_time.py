@@ -1,12 +1,12 @@
-"""Times as people write them, for ``--since`` and ``--until``.
+"""Parses the time arguments of ``--since`` and ``--until``.
 
-    3:12, 03:12:07             the last time that the clock showed this
-    today, yesterday           that day; with a time after it, that time of it
-    2h, 90s, 1d 6h, 5 min ago  so long ago
+    3:12, 03:12:07             the most recent occurrence of this time of day
+    today, yesterday           the whole day, or a time on that day if one follows
+    2h, 90s, 1d 6h, 5 min ago  relative to now
     2027-01-10, 2027-01-10 03:12, 2027-01-10T03:12:07+01:00
-    1800000000                 Unix seconds, as JSON has them
+    1800000000                 Unix seconds, as in JSON output
 
-A word means all of its day, minute or second: ``--until 3:12`` includes 3:12:59.
+A value covers its whole day, minute or second: ``--until 3:12`` includes 3:12:59.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _UNITS: Final = {
     **dict.fromkeys(("w", "week", "weeks"), 7 * 86400),
 }
 _DAYS_AGO: Final = {"today": 0, "yesterday": 1, "hoy": 0, "ayer": 1}
-"""The dashboard speaks Spanish too."""
+"""The dashboard also accepts Spanish."""
 _AMOUNT: Final = r"(\d{1,9}(?:\.\d{1,9})?) ?([a-z]+) ?"
 _MOMENT: Final = (
     r"(?P<day>\d{4}-\d\d-\d\d|today|yesterday|hoy|ayer)?[ t]?"
@@ -40,24 +40,24 @@ class Period(NamedTuple):
     until_at: float = math.inf
 
     def has(self, at: float) -> bool:
-        """Whether a time is in it."""
+        """Whether a time is within the period."""
         return self.since_at <= at <= self.until_at
 
 
 def period(since: str, until: str, now: float, zone: tzinfo | None = None) -> Period:
-    """Return what two words mean in a zone, by default that of this process; either may be empty. ``ValueError`` says why not."""
+    """Parse two times, either of which may be empty, in ``zone`` (default: local time). Raise ``ValueError`` if invalid."""
     since_at = _meant(since, now, zone).since_at if since else -math.inf
     until_at = _meant(until, now, zone).until_at if until else math.inf
-    # "From 3:00 until 3:30", asked at 3:15: the last 3:30 was yesterday's, but the coming one is meant.
+    # For "3:00 until 3:30" at 3:15, the most recent 3:30 was yesterday, but the user means today.
     if until_at < since_at and re.match(r"\d\d?:", until.strip()):
         until_at = _meant(f"today {until}", now, zone).until_at
     if until_at < since_at:
-        raise ValueError(f"'{until}' is before '{since}'")
+        raise ValueError(f"invalid time range: the end '{until}' is before the start '{since}'")
     return Period(since_at, until_at)
 
 
 def _meant(word: str, now: float, zone: tzinfo | None) -> Period:
-    """Return the first and the last instant that a word stands for."""
+    """Return the first and last instant that a time argument covers."""
     text = " ".join(word.lower().split())
     if text == "now":
         return Period(now, now)
@@ -71,9 +71,9 @@ def _meant(word: str, now: float, zone: tzinfo | None) -> Period:
             return Period(at, at)
         if (moment := re.fullmatch(_MOMENT, text)) and (moment["day"] or moment["hour"]):  # each part is optional
             return _moment(moment, now, zone)
-    except (KeyError, ValueError, OverflowError, OSError):  # no unit, no day of the calendar, or beyond its end
+    except (KeyError, ValueError, OverflowError, OSError):  # unknown unit, invalid date or out of range
         pass
-    raise ValueError(f"'{word[:64]}' is no time: write {EXAMPLES}")
+    raise ValueError(f"invalid time '{word[:64]}': expected a value such as {EXAMPLES}")
 
 
 def _moment(moment: re.Match[str], now: float, zone: tzinfo | None) -> Period:
@@ -84,7 +84,7 @@ def _moment(moment: re.Match[str], now: float, zone: tzinfo | None) -> Period:
     day = today - timedelta(days=_DAYS_AGO[word]) if word in _DAYS_AGO else date.fromisoformat(word)
 
     def at(day: date, clock: time) -> float:
-        return datetime.combine(day, clock, zone).timestamp()  # by the calendar: where summer time begins, a day has 23 hours
+        return datetime.combine(day, clock, zone).timestamp()  # calendar-based: a DST day can have 23 hours
 
     if not moment["hour"]:
         return Period(at(day, time.min), at(day, time.max))
@@ -92,13 +92,13 @@ def _moment(moment: re.Match[str], now: float, zone: tzinfo | None) -> Period:
     if not moment["day"] and at(day, clock) > now:
         day -= timedelta(days=1)
     fraction_s = float(moment["fraction"] or 0)
-    # Where summer time ends, the clock shows an hour twice: both times are meant.
+    # When DST ends, one hour occurs twice: include both occurrences.
     first, last = sorted(at(day, clock.replace(fold=fold)) + fraction_s for fold in (0, 1))
     return Period(first, max(first, last + _precision_s(moment) - 1e-6))  # the next minute or second is not included
 
 
 def _precision_s(moment: re.Match[str]) -> float:
-    """Return what the last digit of a time of day is worth: 60 s for 3:12, 1 s for 3:12:07, 0.1 s for 3:12:07.5."""
+    """Return the resolution of a time of day: 60 s for 3:12, 1 s for 3:12:07, 0.1 s for 3:12:07.5."""
     if moment["fraction"]:
         decimals = len(moment["fraction"]) - 1
         return 10.0**-decimals

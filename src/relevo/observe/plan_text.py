@@ -1,4 +1,4 @@
-"""The operations and consequences of a reload as text."""
+"""Formats the operations and client impact of a reload."""
 
 from __future__ import annotations
 
@@ -8,33 +8,33 @@ from typing import Final
 from relevo.model.plan import Certainty, Consequence, Step
 
 HEADINGS: Final = {
-    Certainty.HAPPENS: "What happens",
-    Certainty.NOT_KNOWN: "Not known from here",
-    Certainty.HARMLESS: "What does no harm",
+    Certainty.HAPPENS: "Client impact",
+    Certainty.NOT_KNOWN: "Impact unknown",
+    Certainty.HARMLESS: "No client impact",
 }
 MORE: Final = "and {} more"
 NAMED: Final = 3
-"""Subjects that a line names: JSON has all."""
+"""Maximum number of subjects listed in a line; JSON output contains all of them."""
 
 
 def line_of(step: Step) -> str:
-    """Return an operation as a line: what is done, the detail behind a colon, what it breaks in parentheses."""
+    """Format an operation as ``action name: detail (impact)``."""
     text = f"{step.do.value} {step.name}" + (f": {step.detail}" if step.detail else "")
     return f"{text} ({step.breaks})" if step.breaks else text
 
 
 def in_short(steps: Sequence[Step]) -> str:
-    """Return the first operations in one line."""
+    """Summarise the first operations in one line."""
     more = [MORE.format(len(steps) - NAMED)] if len(steps) > NAMED else []
     return "; ".join([*map(line_of, steps[:NAMED]), *more])
 
 
 def subjects_of(consequence: Consequence, translate: Callable[[str], str] = str) -> str:
-    """Return what a consequence is said of."""
+    """Format the list of subjects that a consequence applies to."""
     named, more = ", ".join(consequence.subjects[:NAMED]), len(consequence.subjects) - NAMED
     return f"{named} {translate(MORE).format(more)}" if more > 0 else named
 
 
 def counted(number: int, noun: str) -> str:
-    """Return a number with its noun."""
+    """Return a number followed by the singular or plural noun."""
     return f"{number} {noun}{'s' * (number != 1)}"

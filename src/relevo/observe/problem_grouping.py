@@ -1,8 +1,8 @@
-"""One cause is one condition, and no kind pushes another out of sight.
+"""Groups problems that have the same cause, and truncates problem lists without hiding any kind.
 
-TCP 192.0.2.80:1001 lacks servers: 10.0.0.3 fails   ┐
-TCP 192.0.2.80:1002 lacks servers: 10.0.0.3 fails   ├─▶  TCP 192.0.2.80:1001 lacks servers (500 in all): 10.0.0.3 fails
-…                                                   ┘
+TCP 192.0.2.80:1001 is degraded: 10.0.0.3 down  ┐
+TCP 192.0.2.80:1002 is degraded: 10.0.0.3 down  ├─▶  TCP 192.0.2.80:1001 is degraded (500 affected in total): 10.0.0.3 down
+…                                               ┘
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from relevo.model.condition import Condition
 from relevo.model.problems import Kind, Level
 
 MANY: Final = 3
-"""From so many on, conditions of one cause are told as one. Two lines are as short as one, and name both."""
+"""Minimum number of problems that are grouped. Two are listed separately, which is as short and names both."""
 
 
 def together(conditions: Iterable[Condition]) -> list[Condition]:
-    """Return the conditions with those of the same kind, level and reason as one: the first, which names the others."""
+    """Merge problems with the same kind, level and reason into the first one, which lists the other subjects."""
     causes: dict[tuple[Kind, Level, str], list[Condition]] = {}
     for condition in conditions:
         causes.setdefault((condition.kind, condition.level, condition.reason), []).append(condition)
@@ -36,7 +36,7 @@ def together(conditions: Iterable[Condition]) -> list[Condition]:
 
 
 def foremost(conditions: Sequence[Condition], room: int) -> list[Condition]:
-    """Return as many as there is room for, in their order: the first of each kind, then the second of each, and so on."""
+    """Select at most ``room`` problems, round-robin by kind, and return them in their original order."""
     seen: Counter[Kind] = Counter()
     turns = []
     for place, condition in enumerate(conditions):

@@ -1,4 +1,4 @@
-"""Counters of the last hour, from which pages draw rates: of the whole node, and of its first virtual servers."""
+"""Counter samples of the last hour for the dashboard's rate graphs: node totals, and the first virtual servers."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 EVERY_S: Final = 10.0
-"""Seconds between two samples, unless they would cost too much."""
+"""Seconds between samples, unless sampling is too expensive."""
 KEPT: Final = 361
-"""Samples: an hour, and the one before."""
+"""Number of samples kept: one hour, plus one baseline sample."""
 MAX_SERVICES: Final = 200
-"""Virtual servers with counters of their own; the sum has all of them."""
+"""Maximum number of virtual servers with their own series; the total includes all of them."""
 ALL: Final = ""
-"""The name of the sum."""
+"""Name of the series of totals."""
 
 
 class Sample(msgspec.Struct, frozen=True, array_like=True):
-    """Counters at a time."""
+    """Traffic counters at one point in time."""
 
     at: float
-    """When it was taken."""
+    """Time of the sample."""
     connections: int = 0
-    """Connections since the data plane began."""
+    """Total connections since the data plane started."""
     bytes_in: int = 0
-    """Bytes from clients since then."""
+    """Total bytes from clients since the data plane started."""
     bytes_out: int = 0
-    """Bytes to clients since then."""
+    """Total bytes to clients since the data plane started."""
     active: int = 0
-    """Connections that are open."""
+    """Number of open connections."""
 
 
 def scaled(count: float) -> tuple[str, str]:
@@ -51,8 +51,9 @@ class Rates:
         self._samples: dict[str, deque[Sample]] = {}
 
     def add(self, snapshot: Snapshot) -> None:
-        """Keep the counters of a snapshot; those of virtual servers that are gone are forgotten."""
-        # A balancer that does not answer, or cannot read its plane, shows no services or zeros: an hour would be forgotten.
+        """Add a sample from a snapshot, and discard the series of removed virtual servers."""
+        # A balancer that is unresponsive or cannot read the data plane reports no services or zeros, which would erase the
+        # history.
         silent = any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers)
         if silent or snapshot.balancer.plane_error:
             return
@@ -65,7 +66,7 @@ class Rates:
             self._samples[name].append(Sample(snapshot.taken_at, *sums))
 
     def series(self) -> dict[str, list[Sample]]:
-        """Return all samples by virtual server; ``ALL`` has the sums."""
+        """Return all samples by virtual server; ``ALL`` contains the totals."""
         return {name: list(samples) for name, samples in self._samples.items()}
 
 

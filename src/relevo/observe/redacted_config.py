@@ -1,4 +1,4 @@
-"""A configuration as it may be shown: without its secrets."""
+"""Redacts secrets from a configuration for display."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def without_secrets(configuration: Configuration) -> Any:
 
 
 def masked(value: Any) -> Any:
-    """Return plain values with their secrets masked. An empty one stays: it says that there is none."""
+    """Mask the secrets in plain values. An empty secret stays empty, to show that it is not set."""
     if isinstance(value, dict):
         return {key: MASK if key in SECRETS and part else masked(part) for key, part in value.items()}
     return [masked(part) for part in value] if isinstance(value, list | tuple) else value

@@ -1,4 +1,4 @@
-"""What is left of virtual servers after an administrator has given orders to their real servers."""
+"""Calculates the capacity that virtual servers have left after overrides are applied to their real servers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 
 class Remaining(NamedTuple):
-    """``weight`` is in service; ``active`` connections are open to the servers that have an order."""
+    """``weight`` is the total weight in service; ``active`` counts open connections to the overridden servers."""
 
     service: str
     weight: int
@@ -19,22 +19,22 @@ class Remaining(NamedTuple):
     uses_sorry_server: bool
 
     def __str__(self) -> str:
-        left = f"{self.service} has weight {self.weight} in service, its quorum is {self.quorum}"
+        left = f"{self.service} has total weight {self.weight} in service (quorum {self.quorum})"
         return f"{left}; {self.active} {'connection is' if self.active == 1 else 'connections are'} still open"
 
 
 def ordered(snapshot: Snapshot, orders: Iterable[ServerOrder]) -> Iterator[tuple[ServiceSnapshot, ServerSnapshot]]:
-    """Yield the servers that ``orders`` are about, each with its service: with every member of a group."""
+    """Yield each overridden server with its service; for a group, once for each member."""
     named = {(order.service, order.server) for order in orders}
     for virtual in snapshot.balancer.services:
         for real in virtual.servers:
-            names = real.endpoint, str(Endpoint(real.address))  # the latter is a server of every port
+            names = real.endpoint, str(Endpoint(real.address))  # the second form matches a server without a port
             if not real.sorry and any((virtual.name, name) in named for name in names):
                 yield virtual, real
 
 
 def remaining(snapshot: Snapshot, orders: Iterable[ServerOrder]) -> list[Remaining]:
-    """Return what each service has left; the members of a group share their servers, and are one."""
+    """Return the remaining capacity of each service. Members of a group share their servers and count as one service."""
     left: dict[str, Remaining] = {}
     for virtual, real in ordered(snapshot, orders):
         active = real.active + (left[virtual.name].active if virtual.name in left else 0)

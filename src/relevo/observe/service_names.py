@@ -1,14 +1,14 @@
-"""Names of virtual and real servers: logs and mails have keepalived's spelling, people and other faces a shorter one.
+"""Names of virtual and real servers. Logs and emails use keepalived's format; other output uses a shorter one.
 
-    in logs and mails       elsewhere                          also understood
-    [192.0.2.1]:tcp:80      TCP 192.0.2.1:80                   192.0.2.1:80, which means that of UDP too
+    in logs and emails      elsewhere                          also accepted
+    [192.0.2.1]:tcp:80      TCP 192.0.2.1:80                   192.0.2.1:80, which also matches UDP
     [2001:db8::1]:tcp:80    TCP [2001:db8::1]:80               [2001:DB8:0::1]:80
     FWM 5                   mark 5                             fwmark 5, FWM 5 IPv6
     [shop]:0                shop                               [shop]; [shop]:1 is the second service of the group
     (VI_1), VRRP_Group(G)   VI_1, group G
-    S of VS V               10.0.0.1:80 of TCP 192.0.2.1:80    S · V, as the dashboard has it
+    S of VS V               10.0.0.1:80 of TCP 192.0.2.1:80    S · V, as on the dashboard
 
-Whoever compares names does it here, so that a name can be copied from anywhere.
+All name comparisons go through this module, so that a name copied from any output is accepted.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from relevo.observe.snapshot import BgpRouteSnapshot, InstanceSnapshot, ServerSnapshot, ServiceSnapshot, Snapshot
 
 Matcher = Callable[..., bool]
-"""Takes all names of an instance, a service or the like, and returns whether a subject is one of them."""
+"""Takes all names of an object, and returns whether the subject matches one of them."""
 
 _IN_LOGS: Final = re.compile(r"\[(?P<address>[^]]+)\]:(?P<protocol>tcp|udp|sctp):(?P<port>\d+)")
 _SHORT: Final = re.compile(r"(?P<protocol>tcp|udp|sctp) +(?P<rest>.+)")
@@ -38,7 +38,7 @@ _SERVER_OF: Final = re.compile(r"(?P<server>[\[\d]\S*[.:]\S+) +(?:of|·) +(?P<se
 
 @lru_cache(maxsize=16)  # one subject is compared with ten thousand names
 def plain(name: str) -> tuple[str, str]:
-    """Return the protocol of a name, empty if it has none, and the rest in one spelling: ``("tcp", "192.0.2.1:80")``."""
+    """Return the protocol of a name (empty if none) and the rest in normalised form: ``("tcp", "192.0.2.1:80")``."""
     name = name.strip().lower()
     if kind := _WITH_KIND.fullmatch(name):
         name = kind["name"] or kind["rest"]
@@ -53,24 +53,24 @@ def plain(name: str) -> tuple[str, str]:
 
 
 def _unbracketed(name: str) -> str:
-    """Return an address of IPv6 in its shortest form, in brackets only before a port, and a group without its own."""
+    """Normalise brackets: an IPv6 address is compressed and keeps them only before a port; a group name loses them."""
     bracketed = _IN_BRACKETS.fullmatch(name)
     inside, port = (bracketed["inside"], bracketed["port"] or "") if bracketed else (name, "")
-    if inside.count(":") > 1:  # one colon stands before a port, more in an address of IPv6
-        with suppress(ValueError):  # a part of an address is a subject too
+    if inside.count(":") > 1:  # one colon separates a port; more mean an IPv6 address
+        with suppress(ValueError):  # a partial address is also a valid subject
             return f"[{IPv6Address(inside)}]{port}" if port else str(IPv6Address(inside))
-    is_group = bool(inside.strip("0123456789."))  # whose services have a number in place of a port
+    is_group = bool(inside.strip("0123456789."))  # a group has an index in place of the port
     return inside if port in ("", ":0") or is_group else name
 
 
 def server_and_service(subject: str) -> tuple[str, str]:
-    """Return the two names of a real server of one virtual server. Any other subject is the first, and the second is empty."""
+    """Split ``SERVER of SERVICE`` into its two names. Any other subject is returned with an empty second name."""
     both = _SERVER_OF.fullmatch(subject.strip())
     return (both["server"], both["service"]) if both else (subject, "")
 
 
 def spelled(name: str, *, server: bool = False) -> str:
-    """Return a name of the log as people read it everywhere else: ``TCP 192.0.2.1:80``, or of a real server without protocol."""
+    """Convert a name from log format to display format: ``TCP 192.0.2.1:80``, without the protocol for a real server."""
     if _IN_LOGS.fullmatch(name):
         protocol, endpoint = plain(name)
         return endpoint if server else f"{protocol.upper()} {endpoint}"
@@ -84,7 +84,7 @@ def title(virtual: ServiceSnapshot) -> str:
     """Return the name of a virtual server: its protocol and address, or its mark."""
     if not virtual.mark:
         return f"{virtual.protocol} {virtual.endpoint}"
-    # The name of a mark's second service has its IP version. A member of a group has the name of the group.
+    # The name of a mark's second service includes its IP version. A group member is named after its group.
     return spelled(virtual.name) if virtual.name.startswith("FWM ") else f"mark {virtual.mark}"
 
 
@@ -96,14 +96,14 @@ def is_same(subject: str, name: str) -> bool:
 
 
 def is_part(subject: str, name: str) -> bool:
-    """Whether ``subject`` is a part of ``name``, in whatever spelling."""
+    """Whether ``subject`` is a substring of ``name``, after normalising both."""
     subject_protocol, subject = plain(subject)
     protocol, name = plain(name)
     return subject in name and subject_protocol in ("", protocol)
 
 
 def is_named(match: Callable[[str, str], bool], subject: str, *names: str) -> bool:
-    """Whether a subject matches one of the names that a thing has; an empty one is none."""
+    """Whether a subject matches one of an object's names. Empty names are ignored."""
     return any(match(subject, name) for name in names if name)
 
 
@@ -113,40 +113,40 @@ def matcher(subject: str, match: Callable[[str, str], bool] = is_same) -> Matche
 
 
 def similar(subject: str, names: Iterable[str]) -> list[str]:
-    """Return the names that may have been meant, the likeliest first."""
-    from difflib import get_close_matches  # imported late: a daemon suggests no names
+    """Return suggestions for a mistyped name, best match first."""
+    from difflib import get_close_matches  # lazy import: the daemon never needs it
 
     by_spelling = {plain(name)[1]: name for name in names}
     return [by_spelling[spelling] for spelling in get_close_matches(plain(subject)[1], by_spelling, cutoff=0.7)]
 
 
-# -- what the parts of a snapshot are called ---------------------------------------------------------------------------
+# -- names of the objects in a snapshot --------------------------------------------------------------------------------
 
 
 def names_of_service(virtual: ServiceSnapshot) -> tuple[str, ...]:
-    """Return what a virtual server can be called. Services with a firewall mark have 0.0.0.0 or :: for an address: no name."""
+    """Return the names of a virtual server. The address of a firewall mark service (0.0.0.0 or ::) is not a name."""
     return (title(virtual), virtual.group, "" if virtual.mark else virtual.address)
 
 
 def names_of_other(name: str) -> tuple[str, ...]:
-    """Return what a service that is not in the file can be called: its name, and its address if it has one."""
+    """Return the names of a service that is not in the configuration: its name, and its address if it has one."""
     _protocol, _, endpoint = name.partition(" ")
     return name, endpoint.rpartition(":")[0].strip("[]")
 
 
 def names_of_server(real: ServerSnapshot, virtual: ServiceSnapshot) -> tuple[str, ...]:
-    """Return what a real server can be called. Logs give it the protocol of its service, and port 0 if the file names none."""
+    """Return the names of a real server. Logs add its service's protocol, and port 0 if no port is configured."""
     return (real.address, f"{virtual.protocol} {real.endpoint}", f"{virtual.protocol} {Endpoint(real.address)}")
 
 
 def names_of_sorry_server(virtual: ServiceSnapshot) -> tuple[str, ...]:
-    """Return what the sorry server can be called, which is none of the servers while the plane does not have it."""
+    """Return the names of the sorry server, which is not in ``servers`` unless it is in the data plane."""
     address = virtual.sorry_server.rpartition(":")[0]
     return (address, f"{virtual.protocol} {virtual.sorry_server}", f"{virtual.protocol} {address}:0") if address else ()
 
 
 def names_in_router(router: InstanceSnapshot) -> tuple[str, ...]:
-    """Return the names that a virtual router has in it: its addresses, its masters, its interface and what it tracks."""
+    """Return the secondary names of a VRRP instance: its addresses, masters, interface and trackers."""
     former = router.took_over.values[:1] if router.took_over else ()  # the master from which it took over
     addresses = (*router.addresses, *(address.partition("/")[0] for address in router.addresses))
     trackers = (tracker.name for tracker in router.trackers)
@@ -154,12 +154,12 @@ def names_in_router(router: InstanceSnapshot) -> tuple[str, ...]:
 
 
 def names_of_route(announced: BgpRouteSnapshot) -> tuple[str, ...]:
-    """Return what a route can be called: its prefix, with or without the length."""
+    """Return the names of a route: its prefix, with and without the length."""
     return announced.prefix, announced.prefix.partition("/")[0]
 
 
 def names_of_director(name: str, address: str) -> tuple[str, ...]:
-    """Return what a director is called in logs, events and problems."""
+    """Return the names of a node, as used in logs, events and problems."""
     names = [name, address, f"{name} ({address})"] if name and address else [name or address]
     return (*names, *(f"director {spelling}" for spelling in names if spelling))
 

@@ -1,4 +1,4 @@
-"""The state of a node at one moment. Status, JSON, metrics, the dashboard and dumps all show a ``Snapshot``, and nothing else.
+"""The state of a node at one point in time. Status, JSON, metrics, the dashboard and dumps are rendered only from a ``Snapshot``.
 
     Snapshot
     ├── workers
@@ -7,8 +7,8 @@
     ├── bgp ─── routes
     └── sources, mail, webhook, …
 
-Times ending in ``_at`` are Unix seconds, durations end in ``_s``. Programs read all of it as JSON: no field goes, or gets another
-meaning. A new one has a default, because ``relevo status`` may ask a daemon of the former release that was not restarted.
+Times ending in ``_at`` are Unix seconds; durations end in ``_s``. The JSON form is a stable interface: no field is removed or
+changes its meaning. A new field needs a default, because ``relevo status`` may query a daemon that still runs an older release.
 """
 
 from __future__ import annotations
@@ -26,273 +26,272 @@ from relevo.model.service_table import ShieldState, SyncState
 
 
 class TrackerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A source that an instance tracks, and what it means now."""
+    """A tracker of a VRRP instance, with its current value and effect."""
 
     kind: str
-    """``interface``, ``script``, ``file``, ``process``, ``virtual_server`` or ``bfd``."""
+    """Type of tracker: ``interface``, ``script``, ``file``, ``process``, ``virtual_server`` or ``bfd``."""
     name: str
-    """Its name."""
+    """Name of the tracked object."""
     weight: int
-    """What it adds to the priority, as configured; 0 makes its failure a fault."""
+    """Configured priority adjustment; with 0, a failure puts the instance in ``FAULT``."""
     reverse: bool = False
-    """Whether down counts as up."""
+    """Whether the tracker is inverted, so that down is treated as up."""
     value: int | None = None
-    """0 or 1 for down and up, or the number in a file; ``None`` if it is unknown or cannot be observed."""
+    """0 for down, 1 for up, or the value of a tracked file; ``None`` if the value is unknown or unavailable."""
     contribution: int = 0
-    """The part of the effective priority that comes from it."""
+    """Amount that the tracker currently adds to the effective priority."""
     fault: bool = False
-    """Whether it keeps the instance in ``FAULT``."""
+    """Whether the tracker keeps the instance in ``FAULT``."""
 
 
 class DroppedSnapshot(msgspec.Struct, frozen=True):
-    """The last advert that was not admitted: who sent it, when, and why."""
+    """The most recent VRRP advert that was rejected."""
 
     source: str
-    """Who sent it."""
+    """Source address of the advert."""
     reason: str
-    """Why it was not admitted."""
+    """Why the advert was rejected."""
     at: float
-    """When it came."""
+    """When the advert was received."""
     pace_s: float = 1.0
-    """Seconds since the one before it; 0 if there was none lately."""
+    """Seconds since the previous rejected advert; 0 if there was none recently."""
 
 
 class InstanceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A virtual router: its state with the reason, the present master, and counters."""
+    """A VRRP instance: its state and the reason for it, the current master, and counters."""
 
     name: str
-    """Its name."""
+    """Name of the instance."""
     state: str
-    """``MASTER``, ``BACKUP``, ``FAULT`` or ``INIT``; ``LEAVING`` and ``HANDING_OVER`` until another node takes over."""
+    """VRRP state: ``MASTER``, ``BACKUP``, ``FAULT`` or ``INIT``; ``LEAVING`` or ``HANDING_OVER`` until a peer takes over."""
     reason: str
-    """Why it has this state."""
+    """Why the instance entered its current state."""
     why: Reason | UnsetType = UNSET
-    """The reason for programs: its kind, and what it is about. Absent if there is none."""
+    """Machine-readable form of ``reason``; absent if there is none."""
     since_at: float
-    """Since when it has this state."""
+    """When the instance entered its current state."""
     took_over_at: float | None = None
-    """When it last took over from another master, also before a restart of the daemon; ``None`` if that is not known."""
+    """When this node last took over from another master, even before a daemon restart; ``None`` if unknown."""
     took_over: Reason | UnsetType = UNSET
-    """Why it last took over."""
+    """Reason for the last takeover by this node."""
     waiting: str = ""
-    """Why a backup does not preempt a master of lower priority; empty if it may."""
+    """Why this backup does not preempt a lower-priority master; empty if preemption is not blocked."""
     interface: str
-    """The interface of its adverts."""
+    """Interface on which adverts are sent and received."""
     virtual_router_id: int
-    """Its number on the network."""
+    """Virtual router ID (VRID)."""
     version: int
-    """Version of VRRP."""
+    """VRRP version."""
     priority: int
-    """Its effective priority."""
+    """Effective priority, including tracker contributions."""
     base_priority: int
-    """Its priority in the configuration."""
+    """Configured priority."""
     advert_interval_s: float
-    """Time between adverts."""
+    """Seconds between adverts."""
     master_down_s: float
-    """Seconds without adverts after which a master counts as down."""
+    """Seconds without an advert after which the master is considered down."""
     addresses: tuple[str, ...]
-    """Its virtual addresses."""
+    """Virtual IP addresses (VIPs) of the instance."""
     advertised: int
-    """How many of them, from the first on, are in the adverts; the others are ``virtual_ipaddress_excluded``."""
+    """Number of leading ``addresses`` that are listed in adverts; the rest are ``virtual_ipaddress_excluded``."""
     own_address: str
-    """The address that it sends from."""
+    """Source address of this node's adverts."""
     master_address: str
-    """The present master; empty if none is heard."""
+    """IP address of the current master; empty if no master is detected."""
     master_priority: int
-    """The priority of that master."""
+    """Priority of the current master."""
     master_hardware_address: str = ""
-    """As the master announced its addresses; empty until it does."""
+    """MAC address with which the master announced the VIPs; empty until it has announced them."""
     faults: tuple[str, ...] = ()
-    """What keeps it in ``FAULT``."""
+    """Faults that keep the instance in ``FAULT``."""
     trackers: tuple[TrackerSnapshot, ...] = ()
-    """The effective priority is ``base_priority`` and their contributions, limited to 1..254; an owner's is 255. It is 1
-    while one fails with ``preempt_failing_master``."""
+    """Trackers of the instance. The effective priority is ``base_priority`` plus their contributions, limited to 1..254. It is
+    255 for the address owner, and 1 while a tracker fails and ``preempt_failing_master`` is set.
+    """
     adverts_sent: int = 0
     """Adverts sent."""
     adverts_received: int = 0
     """Adverts received."""
     became_master: int = 0
-    """Takeovers by this node."""
+    """Number of times that this node became master."""
     released_master: int = 0
-    """Ends of mastery of this node."""
+    """Number of times that this node left MASTER state."""
     priority_zero_sent: int = 0
-    """Adverts by which this node left."""
+    """Adverts with priority 0 that this node sent when stepping down."""
     priority_zero_received: int = 0
-    """Adverts by which other masters left."""
+    """Adverts with priority 0 received from masters that stepped down."""
     address_list_mismatches: int = 0
-    """Adverts with other addresses than those of this node."""
+    """Adverts received whose address list differs from this node's."""
     unanswered: int = 0
-    """Adverts of lower priority that came to this master too soon after an answer."""
+    """Lower-priority adverts that this master did not reply to, because it had replied very recently."""
     latest_advert_s: float = 0.0
-    """The longest delay with which an advert of this node has left."""
+    """Longest delay, in seconds, between the scheduled and actual transmission of an advert."""
     refused: dict[str, int] = {}
-    """Adverts that were not admitted, by reason."""
+    """Number of rejected adverts, by reason."""
     dropped: DroppedSnapshot | None = None
-    """The last advert that was not admitted."""
+    """The most recent rejected advert."""
 
     @property
     def is_last_resort(self) -> bool:
-        """Whether it advertises the lowest priority, and not the sum of its own and the contributions."""
+        """Whether the instance advertises priority 1 instead of its base priority plus tracker contributions."""
         return self.priority == 1 < self.base_priority + sum(tracker.contribution for tracker in self.trackers)
 
 
 class GroupSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A sync group."""
+    """A VRRP sync group."""
 
     name: str
-    """Its name."""
+    """Name of the sync group."""
     state: str
-    """The state that all members have."""
+    """State shared by all members of the group."""
     members: tuple[str, ...]
-    """Its instances."""
+    """Names of the member instances."""
 
 
 class BfdSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """A BFD session."""
 
     name: str
-    """Its name."""
+    """Name of the BFD session."""
     neighbour: str
     """Address of the neighbour."""
     state: str
     """State of the session, as RFC 5880 names it."""
     reason: str
-    """Why it has this state."""
+    """Why the session entered its current state."""
     since_at: float
-    """Since when it has this state."""
+    """When the session entered its current state."""
     detection_s: float
-    """Seconds without a packet after which the neighbour counts as lost."""
+    """Detection time: seconds without a packet after which the neighbour is considered down."""
 
 
 class MissingPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A unicast peer that adverts do not reach, as the network says."""
+    """A unicast peer that does not receive adverts, according to ICMP errors."""
 
     address: str
-    """Its address."""
+    """IP address of the peer."""
     reason: str
-    """What the network says."""
+    """Why the peer is unreachable, as derived from the ICMP error."""
     why: Reason | UnsetType = UNSET
-    """The reason for programs: its kind, and what it is about. Absent if there is none."""
+    """Machine-readable form of ``reason``; absent if there is none."""
     since_at: float
-    """Since when adverts do not reach it."""
+    """When the peer became unreachable."""
 
 
 class DirectorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """State of the director worker."""
+    """State of the VRRP process."""
 
     instances: tuple[InstanceSnapshot, ...] = ()
-    """Its VRRP instances."""
+    """VRRP instances."""
     groups: tuple[GroupSnapshot, ...] = ()
-    """Sync groups."""
+    """VRRP sync groups."""
     sessions: tuple[BfdSnapshot, ...] = ()
     """BFD sessions."""
     missing_peers: tuple[MissingPeerSnapshot, ...] = ()
     """Unicast peers that adverts do not reach."""
     refused_bfd: dict[str, int] = {}
-    """BFD packets that were dropped, by reason."""
+    """Number of dropped BFD packets, by reason."""
     unknown_adverts: dict[str, int] = {}
-    """Adverts that belong to no instance, by reason."""
+    """Number of adverts that match no instance, by reason."""
     realtime: str = ""
-    """How the system schedules the worker: ``real-time scheduling``, or why not."""
+    """Scheduling of the VRRP process: ``real-time scheduling``, or the reason why it is not in use."""
 
 
-# -- virtual servers (``observe.balancer_snapshot``) and other directors (``observe.cluster_snapshot``)
-# ---------------------------------
+# -- virtual servers (``observe.balancer_snapshot``) and peers (``observe.cluster_snapshot``) ------------------------
 
-# ``gc=False``: there may be ten thousand servers, and Python's collector would walk through all of them again and again to find
-# cycles, of which plain values have none.
+# ``gc=False``: these values cannot form cycles, and the garbage collector would otherwise rescan up to 10,000 servers repeatedly.
 
 
 class CheckSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A check of a server: its verdict, and the last result with its reason."""
+    """A health check of a real server: its status and its last result."""
 
     kind: str
-    """Its keyword, such as ``TCP_CHECK``."""
+    """Check type, such as ``TCP_CHECK``."""
     target: str
-    """What it asks: an address, a URL or a command."""
+    """Target of the check: an address, a URL or a command."""
     up: bool
-    """Its verdict."""
+    """Whether the check status is up."""
     state: str
-    """``up``, ``retrying`` or ``down``; ``unproven-up`` or ``unproven-down`` before its first result."""
+    """Check state: ``up``, ``retrying`` or ``down``; ``unproven-up`` or ``unproven-down`` before the first result."""
     failures: int = 0
-    """Failures in a row that count at present."""
+    """Current number of consecutive failures."""
     last_result: str = ""
-    """What its last result says: why it failed, or ``ok``; empty before the first."""
+    """Last result: the failure reason, or ``ok``; empty before the first result."""
     last_at: float | None = None
-    """When it had its last result; ``None`` before the first."""
+    """Time of the last result; ``None`` before the first result."""
     awaited: bool = False
-    """Whether its first result is to come. One that is suspended, or that reads a file or a session, has none to come."""
+    """Whether the first result is pending. Always false for suspended checks, file checks and BFD checks."""
     certificate: Certificate | None = None
-    """What the server showed at the last check over TLS; of several pages the one that ends first."""
+    """Certificate that the server presented in the last TLS check; with several URLs, the one that expires first."""
     why: Reason | UnsetType = UNSET
-    """The last result as a value, where that is more than the words of the server."""
+    """Machine-readable form of ``last_result``; absent if the result is only text from the server."""
 
     @property
     def is_hindered(self) -> bool:
-        """Whether this node lacks something to ask it. Its verdict is then that of an earlier result."""
+        """Whether a local error prevents the check from running. The status of an earlier result then applies."""
         return isinstance(self.why, Reason) and self.why.kind == Why.HINDERED
 
 
 class ServerSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A real server: its declaration, the verdicts of its checks, and its state in the plane."""
+    """A real server: its configuration, its health checks, and its state in the data plane."""
 
     address: str
-    """Its address."""
+    """IP address of the server."""
     port: int
-    """Its port."""
+    """Port of the server."""
     up: bool
-    """Whether all of its checks succeed."""
+    """Whether all health checks of the server pass."""
     in_plane: bool
-    """Whether the data plane has it."""
+    """Whether the server is installed in the data plane."""
     weight: int
-    """Its weight in the data plane; 0 gets no new connections."""
+    """Weight in the data plane; a server with weight 0 receives no new connections."""
     declared_weight: int
-    """Its weight in the configuration."""
+    """Configured weight."""
     forwarding: str
-    """How packets reach it (``lb_kind``)."""
+    """Forwarding method (``lb_kind``)."""
     active: int = 0
     """Open connections."""
     inactive: int = 0
     """Connections that are being opened or closed."""
     persistent: int = 0
-    """Clients that persistence binds to it."""
+    """Number of clients bound to the server by persistence."""
     connections: int = 0
-    """Connections that it got since the data plane has it."""
+    """Total connections since the server was added to the data plane."""
     bytes_in: int = 0
-    """Bytes to it."""
+    """Bytes sent to the server."""
     bytes_out: int = 0
-    """Bytes from it."""
+    """Bytes received from the server."""
     since_at: float
-    """Since when it is up, or down."""
+    """When the server last changed between up and down."""
     sorry: bool = False
-    """Whether it is the sorry server."""
+    """Whether this is the sorry server."""
     source: str = ""
-    """The source of ``discover`` that has named it; empty if it is in the file."""
+    """The ``discover`` source that listed the server; empty for a server in the configuration."""
     order: str = ""
-    """What ``relevo server`` said: drain, maint, or a weight."""
+    """Override set with ``relevo server``: drain, maint or a weight; empty if there is none."""
     ordered_by: str = ""
-    """Who gave that order; empty if that is not known."""
+    """User who set the override; empty if unknown."""
     ordered_at: float | None = None
-    """When the order was given."""
+    """When the override was set."""
     order_reason: str = ""
-    """The ``--reason`` of the order."""
+    """The ``--reason`` given with the override."""
     kept: bool = False
-    """Whether it is in service although a check fails, because of ``max_unavailable``."""
+    """Whether ``max_unavailable`` keeps the server in service although a check fails."""
     grows: bool = False
-    """Whether its weight grows at present, because of ``slow_start``."""
+    """Whether the server's weight is ramping up because of ``slow_start``."""
     unused: Reason | UnsetType = UNSET
-    """Why it gets no new connections although it is up. Absent if it gets them, or is down."""
+    """Why the server receives no new connections although it is up; absent if it receives them or is down."""
     checks: tuple[CheckSnapshot, ...] = ()
-    """Its checks, in the order of the file."""
+    """Health checks of the server, in configuration order."""
 
     @property
     def endpoint(self) -> str:
-        """Its address and port, by which it can be named."""
+        """Address and port, in the form that commands accept."""
         return str(Endpoint(self.address, self.port))
 
     @property
     def gets_connections(self) -> bool:
-        """Whether the data plane gives it new ones."""
+        """Whether the data plane sends new connections to the server."""
         return self.in_plane and self.weight > 0
 
 
@@ -300,55 +299,55 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A virtual server and its pool; the members of a group share one pool."""
 
     name: str = ""
-    """As logs and mails name it."""
+    """Name of the virtual server, as used in logs and emails."""
     protocol: str
-    """``TCP``, ``UDP`` or ``SCTP``; without meaning for a firewall mark."""
+    """Protocol: ``TCP``, ``UDP`` or ``SCTP``; not meaningful for a firewall mark service."""
     address: str
-    """Its virtual address."""
+    """Virtual IP address (VIP) of the service."""
     port: int
-    """Its port."""
+    """Port of the service."""
     mark: int = 0
-    """The firewall mark that its packets have; 0 without one."""
+    """Firewall mark that selects the service's packets; 0 if there is none."""
     group: str = ""
-    """The ``virtual_server_group`` that it belongs to."""
+    """The ``virtual_server_group`` that the service belongs to."""
     scheduler: str
-    """Which algorithm picks servers (``lb_algo``)."""
+    """Scheduling algorithm (``lb_algo``)."""
     scheduler_flags: tuple[str, ...] = ()
     """Flags of the scheduler."""
     one_packet: bool = False
-    """Whether every datagram is scheduled by itself."""
+    """Whether each datagram is scheduled separately (one-packet scheduling)."""
     persistence_timeout_s: int
-    """How long a client stays with its server; 0 is off."""
+    """Seconds for which a client stays bound to its server; 0 disables persistence."""
     persistence_granularity: int
-    """Length of the prefix that counts as one client; 32 or 128 is one address."""
+    """Prefix length by which clients are grouped for persistence; 32 or 128 means a single address."""
     up: bool
-    """Whether its servers have the quorum."""
+    """Whether the virtual server has quorum."""
     since_at: float
-    """Since when it is up, or down."""
+    """When the virtual server last changed between up and down."""
     quorum: int
-    """Weight that it needs to be up."""
+    """Minimum total server weight for the virtual server to be up."""
     live_weight: int
-    """Sum of the weights of its servers that are up."""
+    """Total weight of the servers that are up."""
     uses_sorry_server: bool
-    """Whether the sorry server answers its clients."""
+    """Whether traffic is sent to the sorry server."""
     sorry_server: str = ""
-    """Its address and port, also while it is not used; empty without one."""
+    """Address and port of the sorry server, whether or not it is in use; empty if none is configured."""
     waits: bool = False
-    """Whether it takes no connections yet, because checks have had no result (``wait_for_checks``)."""
+    """Whether the service accepts no connections yet because check results are pending (``wait_for_checks``)."""
     listening: str = ""
-    """Why it cannot accept connections; empty if it can."""
+    """Why the service cannot accept connections; empty if it can."""
     refused: dict[str, int] = {}
-    """Connections that no server got, by reason."""
+    """Number of connections that were not sent to any server, by reason."""
     shield: ShieldState | None = None
-    """What protects it from floods; ``None`` without that."""
+    """State of SYN flood protection and per-source limits; ``None`` if they are not configured."""
     connections: int = 0
-    """Connections since the data plane has it."""
+    """Total connections since the service was added to the data plane."""
     bytes_in: int = 0
     """Bytes from clients."""
     bytes_out: int = 0
     """Bytes to clients."""
     servers: tuple[ServerSnapshot, ...] = ()
-    """Its real servers, and the sorry server while that is used."""
+    """Real servers of the service, and the sorry server while it is in use."""
 
     @property
     def endpoint(self) -> str:
@@ -362,88 +361,88 @@ class ServiceSnapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class DirectorPeerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A director that works at the same time; the first one is this node itself."""
+    """An active node of the cluster. The first entry in a list is the local node."""
 
     name: str
-    """Its name (``router_id``)."""
+    """Name of the node (``router_id``)."""
     address: str = ""
-    """Its address; empty for this node."""
+    """IP address of the node; empty for the local node."""
     services: str
-    """Digest of the virtual servers that its file declares."""
+    """Digest of the virtual servers in the node's configuration."""
     table: str
-    """Digest of what its data plane has."""
+    """Digest of the node's data plane table."""
     routes: int = 0
-    """How many prefixes it announces."""
+    """Number of prefixes that the node announces."""
     announced: tuple[str, ...] = ()
-    """Up to 16 of these prefixes."""
+    """Up to 16 of the prefixes that the node announces."""
     connections: int = 0
-    """Its open connections."""
+    """Number of open connections on the node."""
     rate: float = 0.0
-    """New connections a second."""
+    """New connections per second."""
     level: str = ""
-    """Of its worst problem: ok, warning or critical; empty if it does not say that."""
+    """Health of the node: ok, warning or critical; empty if the node does not report it."""
     problems: int = 0
-    """How many problems it has."""
+    """Number of active problems on the node."""
     worst: str = ""
-    """The worst of them, in words for people."""
+    """Description of the node's worst problem."""
     why: Reason | UnsetType = UNSET
-    """The worst problem for programs: its kind, and what it is about. Absent if that director does not send it."""
+    """Machine-readable form of ``worst``; absent if the node does not send it."""
     masters: tuple[str, ...] = ()
-    """Up to 8 of the instances that are master there."""
+    """Up to 8 of the VRRP instances for which the node is master."""
     heard_at: float
-    """When it was last heard."""
+    """When the last message from the node was received."""
 
 
 class SilentDirectorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A director of this cluster that is not heard."""
+    """A configured peer that is unreachable."""
 
     address: str
-    """Its address."""
+    """IP address of the peer."""
     name: str = ""
-    """Its name; empty if it was never heard."""
+    """Name of the peer; empty if no message was ever received from it."""
     since_at: float
-    """Since when it is silent."""
+    """When the peer became unreachable."""
 
 
 class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """State of the balancer worker."""
+    """State of the balancer process, which runs the health checks and the data plane."""
 
     plane: str = ""
     """The data plane in use: ``ipvs``, ``ebpf`` or ``proxy``."""
     plane_reason: str = ""
-    """Why it is this one."""
+    """Why this data plane was selected."""
     plane_error: str = ""
-    """Why it does not take its table; empty if it does."""
+    """Why the data plane cannot be updated; empty if it works."""
     plane_attachments: tuple[str, ...] = ()
-    """Attachment points of the plane (interfaces and hooks), as text."""
+    """Attachment points of the data plane (interfaces and hooks), as text."""
     plane_notes: tuple[str, ...] = ()
-    """``plane_attachments`` by their name in the first release."""
+    """Alias of ``plane_attachments``, kept for compatibility with the first release."""
     plane_lacks: tuple[str, ...] = ()
-    """What the plane does not do for this configuration, on this host."""
+    """Configured features that the data plane does not support on this host."""
     packets: dict[str, int] = {}
-    """Packets that were dropped or passed on, by reason."""
+    """Number of packets that were dropped or passed on, by reason."""
     filtered_at: float | None = None
-    """When ``drop_filtered`` was last seen to grow, at most 5 s late; ``None`` if this balancer has not seen that."""
+    """When ``drop_filtered`` last increased, accurate to 5 s; ``None`` if this balancer process has seen no increase."""
     denied: int = 0
-    """Prefixes whose packets are dropped (``relevo access``)."""
+    """Number of prefixes on the deny list (``relevo access``)."""
     allowed: int = 0
-    """Prefixes that the shield always lets in."""
+    """Number of prefixes on the allow list, which bypass SYN flood protection."""
     everybody_denied: tuple[str, ...] = ()
-    """``IPv4``, ``IPv6``: the versions of which no client is let in."""
+    """IP versions (``IPv4``, ``IPv6``) for which all clients are denied."""
     sync: SyncState | None = None
-    """Connection synchronisation; ``None`` if the plane has none."""
+    """State of connection sync; ``None`` if the data plane does not synchronise connections."""
     directors: tuple[DirectorPeerSnapshot, ...] = ()
-    """Directors that work at the same time, this one first; empty without ``directors``."""
+    """Active nodes of the cluster, the local node first; empty if ``directors`` is not configured."""
     silent_directors: tuple[SilentDirectorSnapshot, ...] = ()
-    """Directors that should be heard and are not."""
+    """Configured peers that are unreachable."""
     check_lateness_s: float = 0.0
-    """Of the last checks, 99 in 100 began within this time after they were due."""
+    """99th percentile of the start delay of recent health checks, in seconds."""
     certificates: tuple[Certificate, ...] = ()
-    """Files of the ``SSL`` block: what checks show to servers, and the authority that lasts longest."""
+    """Certificates of the ``SSL`` block: the client certificate for checks, and the CA certificate that expires last."""
     services: tuple[ServiceSnapshot, ...] = ()
-    """The virtual servers, in the order of the file."""
+    """Virtual servers, in configuration order."""
     other_services: tuple[str, ...] = ()
-    """Names of services that the plane has and the file has not: those of ``relevo ipvsadm -A``, or of another program."""
+    """Services that are in the data plane but not in the configuration, added by ``relevo ipvsadm -A`` or another program."""
 
     @property
     def servers(self) -> list[ServerSnapshot]:
@@ -460,31 +459,31 @@ class BalancerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BgpRouteSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A route that a routing daemon announces for this node, or why it does not."""
+    """A BGP route of this node, and whether the routing daemon announces it."""
 
     prefix: str
-    """The network that the route is for, such as ``192.0.2.80/32``."""
+    """Prefix of the route, such as ``192.0.2.80/32``."""
     announced: bool
-    """Whether it is announced."""
+    """Whether the route is announced."""
     reason: str = ""
-    """Why it is withheld; empty if it is announced."""
+    """Machine-readable reason why the route is withheld; empty if it is announced."""
     detail: str = ""
-    """The reason in words for people."""
+    """Human-readable reason why the route is withheld."""
     since_at: float
-    """Since when it is announced, or withheld."""
+    """When the route last changed between announced and withheld."""
     neighbours: tuple[str, ...] = ()
-    """Who is told the route, as the routing daemon says."""
+    """BGP neighbours that receive the route, according to the routing daemon."""
 
 
 class BgpSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """The program that speaks BGP for this node."""
+    """State of the routing daemon that announces this node's BGP routes."""
 
     daemon: str = ""
-    """The program: ``bird``, ``frr`` or ``exabgp``."""
+    """Routing daemon: ``bird``, ``frr`` or ``exabgp``."""
     error: str = ""
-    """Why it cannot be told our routes; empty if it can."""
+    """Why routes cannot be sent to the routing daemon; empty if they can."""
     neighbours: dict[str, bool] = {}
-    """Neighbours, and whether each is connected."""
+    """BGP neighbours, and whether each session is established."""
     routes: tuple[BgpRouteSnapshot, ...] = ()
     """Routes that lead to this node."""
 
@@ -493,52 +492,52 @@ class BgpSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SourceSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A source of real servers (``discover``)."""
+    """A discovery source of real servers (``discover``)."""
 
     service: str
-    """The virtual server that it is for."""
+    """Virtual server that the source belongs to."""
     source: str
-    """The source, as its ``discover`` line names it."""
+    """The source, as written in its ``discover`` line."""
     servers: int
-    """How many servers it has named."""
+    """Number of servers that the source lists."""
     changed_at: float | None
-    """When they last changed; ``None`` before the first answer."""
+    """When the server list last changed; ``None`` before the first response."""
     problem: str = ""
-    """Why its last answer is not used; empty if it is."""
+    """Why the last response is not used; empty if it is used."""
 
 
 class WorkerSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A process of the daemon."""
+    """A worker process of the daemon."""
 
     role: str
-    """What it does."""
+    """Role of the process, such as ``director`` (VRRP) or ``balancer`` (health checks and data plane)."""
     pid: int
-    """Its process ID."""
+    """Process ID."""
     restarts: int
-    """How often it died and was started again."""
+    """Number of times that the process was restarted after exiting unexpectedly."""
     since_at: float
-    """When it started."""
+    """When the process started."""
     answered: bool = True
-    """Whether its part of the snapshot is there."""
+    """Whether the process responded, so that its part of the snapshot is present."""
 
 
 class MailSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A queue of alerts."""
+    """State of an alert queue (email or webhook)."""
 
     waiting: int = 0
-    """Alerts that are not delivered yet."""
+    """Number of alerts awaiting delivery."""
     delivered: int = 0
-    """Delivered alerts."""
+    """Number of alerts delivered."""
     dropped: int = 0
-    """Alerts that were given up."""
+    """Number of alerts dropped without delivery."""
     last_error: str = ""
-    """Why an attempt failed last; empty if none did."""
+    """Error of the last failed delivery attempt; empty if none has failed."""
     last_status: int = 0
-    """HTTP status of the webhook's last answer; 0 before the first one, and for mails."""
+    """HTTP status of the last webhook response; 0 before the first response, and for email."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a node at one moment."""
+    """The state of a node at one point in time."""
 
     version: str
     """Version of Relevo."""
@@ -547,36 +546,36 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     pid: int
     """Process ID of the daemon."""
     file: str
-    """The configuration file."""
+    """Path of the configuration file."""
     started_at: float
     """When the daemon started."""
     taken_at: float
-    """When this state was collected."""
+    """When this snapshot was taken."""
     reloaded_at: float
-    """Since when the configuration is in use."""
+    """When the active configuration was loaded."""
     reload_error: str = ""
-    """Why the last reload was refused; empty if it was not."""
+    """Why the last reload was rejected; empty if it succeeded."""
     state_error: str = ""
-    """Why nothing can be kept in the state folder; empty if it can."""
+    """Why the state directory cannot be written; empty if it can."""
     workers: tuple[WorkerSnapshot, ...] = ()
-    """The processes of the daemon."""
+    """Worker processes of the daemon."""
     director: DirectorSnapshot = DirectorSnapshot()
-    """The side of VRRP and BFD."""
+    """State of VRRP and BFD."""
     balancer: BalancerSnapshot = BalancerSnapshot()
-    """The side of virtual servers and the data plane."""
+    """State of the virtual servers and the data plane."""
     bgp: BgpSnapshot = BgpSnapshot()
-    """Routes that lead to this node."""
+    """State of the BGP routes that lead to this node."""
     sources: tuple[SourceSnapshot, ...] = ()
-    """Where real servers are discovered."""
+    """Discovery sources of real servers."""
     mail: MailSnapshot = MailSnapshot()
-    """Alerts by mail."""
+    """Queue of email alerts."""
     webhook: MailSnapshot = MailSnapshot()
-    """Alerts by webhook."""
+    """Queue of webhook alerts."""
     web_certificate: Certificate | None = None
-    """The file that the dashboard, the API and the metrics show."""
+    """TLS certificate of the dashboard, the API and the metrics endpoint."""
     scripts_failed: int = 0
-    """Notify scripts that failed."""
+    """Number of failed notify script runs."""
     conditions: tuple[Condition, ...] = ()
-    """What is wrong, and shows nowhere else in this state. The health route has all problems."""
+    """Problems that cannot be derived from other fields of the snapshot. The health endpoint lists all problems."""
     noticed_at: dict[str, float] = {}
-    """When the daemon first saw a problem that this state shows, by its kind and subject."""
+    """When the daemon first detected each problem that is derived from the snapshot, by kind and subject."""

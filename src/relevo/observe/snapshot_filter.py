@@ -1,14 +1,14 @@
-"""Filters a snapshot by a name, for ``relevo status NAME`` and ``/health?name=``, which judge the result.
+"""Filters a snapshot by name, for ``relevo status NAME`` and ``/health?name=``, which report the health of the result.
 
-The first of these that finds something is the selection:
+The first step that matches anything determines the selection:
 
-1. whatever has the name: an instance, a group, a virtual or real server, a route
-2. whatever has the name in it, such as an instance its interface
-3. whatever has a name of which it is a part
-4. the problems that have it for their subject, such as "mails"
+1. objects with that name: an instance, group, virtual server, real server or route
+2. objects with that secondary name, such as an instance with that interface
+3. objects whose name contains it as a substring
+4. problems with that subject, such as "mails"
 
-A selection has its own conditions, and those of what it depends on: the data plane, the routing daemon, sources of servers. All
-else that ``verdict`` judges is emptied, so a field that ``verdict`` newly reads must be added to ``_emptied``.
+A selection includes its own problems and those of its dependencies: the data plane, the routing daemon and discovery sources.
+Everything else that ``verdict`` evaluates is cleared, so any new field that ``verdict`` reads must be added to ``_emptied``.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ OF_PLANE: Final = (Kind.PLANE_FAILED, Kind.PLANE_LIMITED)
 
 
 def select(snapshot: Snapshot, subject: str, *, parts: bool = True) -> Snapshot | None:
-    """Return the snapshot of ``subject``, or ``None`` if it names nothing. With ``parts``, a substring of a name counts too."""
+    """Return the snapshot for ``subject``, or ``None`` if nothing matches. With ``parts``, substrings also match."""
     subject, of_service = server_and_service(subject)
     if of_service:
         service = select(snapshot, of_service, parts=parts)
@@ -61,7 +61,7 @@ def select(snapshot: Snapshot, subject: str, *, parts: bool = True) -> Snapshot 
 
 
 def names_in_events(snapshot: Snapshot, subject: str) -> list[str]:
-    """Return the names under which events tell of a subject. A member of a virtual server group has the name of its group."""
+    """Return the names that events use for a subject. A member of a virtual server group is named after its group."""
     selected = select(snapshot, subject, parts=False)
     if selected is None:
         return []
@@ -70,13 +70,13 @@ def names_in_events(snapshot: Snapshot, subject: str) -> list[str]:
         if matcher(subject)(*names_of_service(virtual), *names_of_sorry_server(virtual)):
             names.append(virtual.name)
             continue
-        for real in virtual.servers:  # events have a server as the file does, which may be without a port
+        for real in virtual.servers:  # events use the configured endpoint, which may have no port
             names += [f"{real.endpoint} of {virtual.name}", f"{Endpoint(real.address)} of {virtual.name}"]
     return names
 
 
 def _emptied(snapshot: Snapshot) -> Snapshot:
-    """Return a snapshot without anything that ``verdict`` judges: what every selection begins with."""
+    """Return a snapshot with everything that ``verdict`` evaluates removed; every selection starts from this."""
     return replace(
         snapshot,
         reload_error="",
@@ -123,7 +123,7 @@ def _by_own_names(snapshot: Snapshot, matches: Matcher) -> Snapshot:
 
 
 def _services(snapshot: Snapshot, matches: Matcher) -> Iterator[ServiceSnapshot]:
-    """Yield the virtual servers that match whole, and the others with their matching real servers alone."""
+    """Yield matching virtual servers in full, and other virtual servers with only their matching real servers."""
     for virtual in snapshot.balancer.services:
         if matches(*names_of_service(virtual)):
             yield virtual
@@ -132,7 +132,7 @@ def _services(snapshot: Snapshot, matches: Matcher) -> Iterator[ServiceSnapshot]
 
 
 def _by_secondary_names(snapshot: Snapshot, matches: Matcher) -> Snapshot:
-    """Select an instance by its address, interface or tracker; a service by its sorry server; a BFD session; a director."""
+    """Select an instance by its address, interface or tracker, a service by its sorry server, a BFD session, or a peer."""
     director, balancer = snapshot.director, snapshot.balancer
     empty = _emptied(snapshot)
     heard = [peer for peer in balancer.directors if matches(*names_of_director(peer.name, peer.address))]
@@ -158,13 +158,13 @@ def _by_problems(snapshot: Snapshot, matches: Matcher) -> Snapshot | None:
     """Select the conditions with a matching subject, and nothing else; ``None`` if there are none."""
     selected = replace(_emptied(snapshot), workers=snapshot.workers)
     selected = replace(selected, conditions=_conditions(snapshot, selected, matches))
-    # The snapshot lacks all that a silent worker has. Whether the name exists is not known then, and the silence is the answer.
+    # The data of an unresponsive worker is missing, so the name may exist: report the unresponsive worker instead.
     is_derived = any(matches(condition.subject) or condition.kind is Kind.PROCESS_SILENT for condition in shown(selected))
     return selected if selected.conditions or is_derived else None
 
 
 def _answering_workers(snapshot: Snapshot) -> tuple[WorkerSnapshot, ...]:
-    """A selection without instances, services and routes needs workers, or ``verdict`` says that nothing is configured."""
+    """A selection without instances, services or routes needs workers, or ``verdict`` reports that nothing is configured."""
     return tuple(worker for worker in snapshot.workers if worker.answered)
 
 
@@ -175,16 +175,16 @@ def _has_anything(snapshot: Snapshot) -> bool:
 
 
 def _conditions(whole: Snapshot, selected: Snapshot, matches: Matcher) -> tuple[Condition, ...]:
-    """Return the conditions that concern the selection, and that ``verdict`` could not derive from it."""
+    """Return the problems that affect the selection but that ``verdict`` cannot derive from it."""
     derived = {(condition.kind, condition.subject) for condition in shown(selected)}
-    # A service is judged by the servers that are selected; other conditions may depend on state that the selection lacks.
+    # A service is evaluated on the selected servers only. Other problems may depend on state outside the selection.
     hidden = [
         condition
         for condition in shown(whole)
         if condition.kind not in OF_SERVERS and (condition.kind, condition.subject) not in derived
     ]
     subjects = set(_subjects(selected))
-    services = {virtual.name for virtual in selected.balancer.services}  # as the log spells them
+    services = {virtual.name for virtual in selected.balancer.services}  # in log format
 
     def concerns(condition: Condition) -> bool:
         if condition.kind in OF_PLANE and selected.balancer.services:
@@ -193,7 +193,7 @@ def _conditions(whole: Snapshot, selected: Snapshot, matches: Matcher) -> tuple[
             return True
         if condition.kind is Kind.SOURCE_UNUSABLE and condition.subject.rpartition(" of ")[2] in services:
             return True
-        parts = condition.subject.split(" of ")  # that of a real server's script is "SERVER of SERVICE"
+        parts = condition.subject.split(" of ")  # a real server's script has the subject "SERVER of SERVICE"
         return matches(condition.subject) or not subjects.isdisjoint(parts)
 
     return tuple(filter(concerns, (*whole.conditions, *hidden)))

@@ -1,6 +1,6 @@
-"""Remembers why this node has stopped being master. Adverts have no room for a reason, so its hellos tell the other directors.
+"""Records why this node stepped down as master. Adverts cannot carry a reason, so it is sent to peers in hellos.
 
-``takeovers`` reads that on the node that has taken over.
+``failover_cause`` reads it on the node that took over.
 """
 
 from __future__ import annotations
@@ -20,26 +20,26 @@ class _Departure(NamedTuple):
 
 
 class Departures:
-    """The virtual routers that this node has left, and has not been master of since. ``ending`` is why its daemon ends."""
+    """The instances in which this node stepped down and has not been master since. ``ending`` is why the daemon is exiting."""
 
     def __init__(self) -> None:
         self.ending: Reason | None = None
         self._left: dict[str, _Departure] = {}  # by instance
 
     def leave(self, instances: Iterable[tuple[str, int]], why: Reason, now: float) -> None:
-        """Note why these instances, each with its VRID, are given up."""
+        """Record why this node steps down in these instances, each given with its VRID."""
         self._left |= {name: _Departure(router_id, why, now) for name, router_id in instances}
 
     def reason_of(self, instance: str) -> Reason | None:
-        """Return why an instance was given up."""
+        """Return why this node stepped down in an instance."""
         return self._left[instance].why if instance in self._left else None
 
     def forget(self, instance: str) -> bool:
-        """Note that an instance is master after all, or again; return whether it had been given up."""
+        """Record that an instance is still or again master; return whether it had a step-down reason."""
         return self._left.pop(instance, None) is not None
 
     def parting(self) -> Parting:
-        """Return what the other directors are told: the latest reasons, each with the routers that left for it."""
+        """Return the report for peers: the most recent reasons, each with the VRIDs that it applies to."""
         by_reason: dict[Reason, list[_Departure]] = {}
         for departure in sorted(self._left.values(), key=lambda departure: -departure.at):
             by_reason.setdefault(departure.why, []).append(departure)

@@ -1,7 +1,7 @@
-"""Snapshots of the VRRP side of a node: copies what its machines know into frozen values that can leave the process.
+"""Builds the VRRP snapshot: copies the state of the state machines into frozen values that can be sent to other processes.
 
-Nothing is judged here (``verdict`` does that), and nothing of the director is changed. The machines count monotonic seconds,
-and people read a clock: so every point in time gets ``offset`` added, and no duration does.
+This module neither evaluates health (see ``health``) nor modifies any state. The state machines use monotonic time, so ``offset``
+is added to every timestamp, but not to durations.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from relevo.observe.snapshot import (
 
 
 def director_snapshot(director: Director, offset: float, realtime: str) -> DirectorSnapshot:
-    """Return the snapshot of a director. ``offset`` converts its monotonic times to Unix seconds."""
+    """Return the snapshot of the VRRP process. ``offset`` converts its monotonic times to Unix seconds."""
     return DirectorSnapshot(
         instances=tuple(_instance(router, _trackers(director, router), offset) for router in director.routers.values()),
         groups=tuple(
@@ -57,7 +57,7 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
     return InstanceSnapshot(
         name=instance.name,
         state=machine.state.value,
-        reason=str(machine.reason),  # for programs that read a text; ``why`` is the same as a value, which can be translated
+        reason=str(machine.reason),  # plain text; ``why`` is the structured, translatable form
         why=machine.reason,
         since_at=machine.since + offset,
         waiting=machine.waiting.value if machine.waiting is not None else "",
@@ -68,7 +68,7 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
         base_priority=instance.priority,
         advert_interval_s=instance.advert_interval_s,
         master_down_s=machine.master_down_s(),
-        # Those that adverts name come first: ``advertised`` says where the excluded ones begin.
+        # Advertised addresses come first; ``advertised`` is the index of the first excluded one.
         addresses=tuple(map(str, instance.all_addresses)),
         advertised=len(instance.addresses),
         own_address=machine.own_address,
@@ -92,7 +92,7 @@ def _instance(router: Router, trackers: tuple[TrackerSnapshot, ...], offset: flo
 
 
 def _trackers(director: Director, router: Router) -> tuple[TrackerSnapshot, ...]:
-    """Return what an instance tracks. Each share is computed by the function that gives the machine its priority."""
+    """Return an instance's trackers. Each contribution is calculated by the same function that the state machine uses."""
     observed = director.situation.sources.observed(director.world)
     shares = [share_of(tracked, observed(tracked)) for tracked in router.instance.tracked]
     return tuple(

@@ -1,12 +1,12 @@
-"""The sentences of ``relevo explain`` and the dashboard: why an instance, a route, a virtual or a real server has its state.
+"""Explanations for ``relevo explain`` and the dashboard: why an instance, route, virtual server or real server is in its state.
 
     VI_1
-      MASTER for 1 min 0 s: no advert received for 3.6 s.
+      MASTER for 1 min 0 s: preempted 192.0.2.2 (lower priority 100).
       Its priority is 150 = 100 +50 (eth1).
-      It stays master until it fails, or hears an advert of higher priority.
+      It stays master until it fails or receives an advert with a higher priority.
 
-``explain`` finds the subject in a snapshot; ``instance``, ``route``, ``service`` and ``server`` yield the sentences.
-Any sentence may be reworded, together with its Spanish in ``web.spanish``: programs read the snapshot, not these texts.
+``explain`` looks up the subject in a snapshot; ``instance``, ``route``, ``service`` and ``server`` yield the sentences. Any
+sentence may be reworded, together with its translation in ``web.spanish``: programs read the snapshot, not these texts.
 """
 
 from relevo.observe.explain.routers import WAITING, dropped_lately, instance, route

@@ -1,4 +1,4 @@
-"""What explanations are made of: sentences that the dashboard can translate, and durations in words."""
+"""Building blocks of explanations: translatable sentences and formatted durations."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from itertools import pairwise
 from typing import Any, Final
 
 MENTIONED_S: Final = 60.0
-"""Seconds for which a dropped packet is worth a sentence."""
+"""Seconds for which a dropped packet is mentioned in explanations."""
 UNITS: Final = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
 
 
 class Sentence:
-    """An English template, and the values for its braces. The dashboard looks the template up to say it in Spanish.
+    """An English template and the values for its placeholders. The dashboard uses the template as the translation key.
 
-    A value that is a ``Reason`` is translated too; a text is not. Write the template as a literal in the call: the test of the
-    translations finds it there.
+    ``Reason`` values are also translated; plain strings are not. Pass the template as a literal, so that the translation test can
+    find it.
     """
 
     __slots__ = ("template", "values")

@@ -1,10 +1,10 @@
-"""Explains a real server: in sentences for ``relevo explain``, and in a word or a remark for the rows of tables.
+"""Explains a real server: full sentences for ``relevo explain``, and short forms for table rows.
 
-Three things decide whether a server gets connections, and the sentences follow their order:
+Three things determine whether a server receives connections. The sentences follow this order:
 
-    an administrator's order    Drained by anna, 12 min 0 s ago: disk swap.
-    the data plane              The data plane gives it weight 0; the file says 2. It has 14 connections.
-    its checks                  TCP_CHECK 10.0.0.4:80 succeeded 1.2 s ago: ok.
+    override      Drained by anna, 12 min 0 s ago: disk swap.
+    data plane    Its weight in the data plane is 0 (configured: 2). Active connections: 14.
+    checks        TCP_CHECK 10.0.0.4:80 succeeded 1.2 s ago: ok.
 """
 
 from __future__ import annotations
@@ -21,34 +21,34 @@ def server(real: ServerSnapshot, now: float) -> Iterator[Sentence]:
     """Explain the state of a real server."""
     yield Sentence("{state} for {time}.", state="UP" if real.up else "DOWN", time=span(now - real.since_at))
     if real.source:
-        yield Sentence("It is not in the file, but comes from {source}.", source=real.source)
+        yield Sentence("It was discovered through {source}.", source=real.source)
     if real.sorry:
-        yield Sentence("It is the sorry server: it answers while the quorum is missing.")
+        yield Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")
     if real.order:
         yield _order(real, now)
     if real.ordered_at is not None:
-        yield Sentence("It stays so, whatever its checks say; relevo server … ready ends that.")
+        yield Sentence("This overrides its health checks until you run relevo server … ready.")
     if real.kept:
-        yield Sentence("Its checks fail, but it stays: too many others do (max_unavailable).")
+        yield Sentence("Its checks fail, but it stays in service because too many other servers are down (max_unavailable).")
     if real.grows:
-        yield Sentence("It came back lately, and its weight grows (slow_start).")
+        yield Sentence("It recovered recently, and its weight is ramping up (slow_start).")
     if real.unused and not is_ordered_out(real):
-        yield Sentence("It gets no new connections: {reason}.", reason=real.unused)
+        yield Sentence("It receives no new connections: {reason}.", reason=real.unused)
     if real.in_plane:
         yield Sentence(
-            "The data plane gives it weight {weight}; the file says {declared}. It has {active} connections.",
+            "Its weight in the data plane is {weight} (configured: {declared}). Active connections: {active}.",
             weight=real.weight,
             declared=real.declared_weight,
             active=real.active,
         )
     elif not real.unused:
-        yield Sentence("It is not in the data plane, and gets no connections.")
+        yield Sentence("It is not in the data plane and receives no connections.")
     yield from (_check(check, now) for check in real.checks)
     yield from _certificates(real)
 
 
 def _certificates(real: ServerSnapshot) -> Iterator[Sentence]:
-    """Name each certificate once, however many checks have met it."""
+    """Describe each certificate once, even if several checks received it."""
     for certificate in dict.fromkeys(check.certificate for check in real.checks if check.certificate is not None):
         begins, ends = date(certificate.begins_at), date(certificate.ends_at)
         yield Sentence(
@@ -57,9 +57,9 @@ def _certificates(real: ServerSnapshot) -> Iterator[Sentence]:
 
 
 def _order(real: ServerSnapshot, now: float) -> Sentence:
-    """Say who ordered what a server does, when, and why if a reason was given. Former releases kept only the order."""
+    """Describe an override with its author, time and reason. Older releases stored only the mode."""
     if real.ordered_at is None:
-        return Sentence("An administrator said {order} (relevo server), whatever its checks say.", order=real.order)
+        return Sentence("It is set to {order} by relevo server, which overrides its health checks.", order=real.order)
     reason = f": {real.order_reason}" if real.order_reason else ""
     values = {"who": real.ordered_by, "time": span(now - real.ordered_at), "reason": reason}
     match real.order:
@@ -67,31 +67,34 @@ def _order(real: ServerSnapshot, now: float) -> Sentence:
             return Sentence("Drained by {who}, {time} ago{reason}.", **values)
         case "maint":
             return Sentence("Taken out of service by {who}, {time} ago{reason}.", **values)
-    return Sentence("Given {order} by {who}, {time} ago{reason}.", order=real.order, **values)
+    return Sentence("Set to {order} by {who}, {time} ago{reason}.", order=real.order, **values)
 
 
 def _check(check: CheckSnapshot, now: float) -> Sentence:
     if check.is_hindered:
         return Sentence(
-            "{kind} {target} was {result}. Its verdict stays.", kind=check.kind, target=check.target, result=check.why
+            "{kind} {target} was {result}. Its previous status still applies.",
+            kind=check.kind,
+            target=check.target,
+            result=check.why,
         )
     if check.last_at is None:
         return Sentence("{kind} has not run yet.", kind=check.kind)
     result = check.why or check.last_result
     values = {"kind": check.kind, "target": check.target, "result": result, "time": span(now - check.last_at)}
-    if check.up and not check.failures:  # while it retries, a check is up though its last probe has failed
+    if check.up and not check.failures:  # a retrying check is up although its last probe failed
         return Sentence("{kind} {target} succeeded {time} ago: {result}.", **values)
     return Sentence(
-        "{kind} {target} fails, {failures} times in a row, last {time} ago: {result}.", failures=check.failures, **values
+        "{kind} {target} failed {time} ago: {result}. Consecutive failures: {failures}.", failures=check.failures, **values
     )
 
 
-# -- for the rows of tables ----------------------------------------------------------------------------------------------
+# -- short forms for table rows ------------------------------------------------------------------------------------------
 
 
 def state_of_server(real: ServerSnapshot) -> str:
-    """Return the state of a real server in a word: what an administrator said comes before its checks."""
-    if real.order in ("drain", "maint"):  # a weight is an order too, and no state
+    """Return the state of a real server as one word. An override takes precedence over health checks."""
+    if real.order in ("drain", "maint"):  # a weight override is not a state
         return real.order.upper()
     if real.sorry or real.kept:
         return "SORRY" if real.sorry else "KEPT"
@@ -106,25 +109,25 @@ def worst_check(real: ServerSnapshot) -> Reason | None:
 
 
 def remarks(real: ServerSnapshot, now: float) -> list[Reason | str]:
-    """Return what a table says of a server besides its checks: who gave an order, and why it is not used."""
+    """Return the remarks for a server's table row: its override, and why it is unused."""
     candidates = (ordered(real, now), "" if is_ordered_out(real) else real.unused)
     return [remark for remark in candidates if remark]
 
 
 def why_idle(real: ServerSnapshot, now: float) -> Reason | str:
-    """Say why a server gets no new connections, as a part of a line."""
+    """Return a phrase that explains why a server receives no new connections."""
     if is_ordered_out(real):
         return ordered(real, now)
     if real.unused:
         return real.unused
     failed = next((check for check in real.checks if not check.up), None)
-    if failed is None:  # a daemon of a former release does not say why
+    if failed is None:  # an older daemon reports no reason
         return ordered(real, now) or "weight 0"
     return Reason(Why.OF, (failed.kind, failed.why or failed.last_result or "-"))
 
 
 def ordered(real: ServerSnapshot, now: float) -> str:
-    """Say what an administrator ordered, as a part of a line: ``drained by anna, 12 min ago: disk swap``."""
+    """Return a phrase that describes the override: ``drained by anna, 12 min ago: disk swap``."""
     if real.ordered_at is None:
         return real.order
     text = str(_order(real, now)).removesuffix(".")
@@ -132,5 +135,5 @@ def ordered(real: ServerSnapshot, now: float) -> str:
 
 
 def is_ordered_out(real: ServerSnapshot) -> bool:
-    """Whether an administrator's order keeps new connections from a server."""
+    """Whether an override stops new connections to a server."""
     return real.order in ("drain", "maint", "weight 0")

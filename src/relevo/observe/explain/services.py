@@ -1,9 +1,9 @@
-"""Explains a virtual server: who answers its clients, and what on this node may keep them from an answer.
+"""Explains a virtual server: where its traffic goes, and any local cause of unanswered requests.
 
-DOWN for 12 s: its servers have weight 0, the quorum is 1.          the state
-The sorry server answers.                                           who answers
-The data plane fails: …                                             shield, socket, data plane, firewall
-2 of 2 servers get no new connections: …                            the idle servers, each with its reason
+DOWN for 12 s: total server weight 0, quorum 1.             state
+The sorry server receives the traffic.                      destination of traffic
+The data plane has failed: …                                flood protection, socket, data plane, firewall
+2 of 2 servers receive no new connections: …                idle servers, each with its reason
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from relevo.observe.explain.servers import why_idle
 from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceSnapshot, Snapshot
 
 MAX_NAMED: Final = 5
-"""Servers that a sentence about a virtual server names."""
+"""Maximum number of servers listed in one sentence."""
 
 
 def state_of_service(virtual: ServiceSnapshot) -> str:
-    """Return the state of a virtual server in a word."""
+    """Return the state of a virtual server as one word."""
     if virtual.up:
         return "UP"
     return "SORRY" if virtual.uses_sorry_server else "DOWN"
@@ -31,7 +31,7 @@ def state_of_service(virtual: ServiceSnapshot) -> str:
 def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) -> Iterator[Sentence]:
     """Explain the state of a virtual server."""
     yield Sentence(
-        "{state} for {time}: its servers have weight {weight}, the quorum is {quorum}.",
+        "{state} for {time}: total server weight {weight}, quorum {quorum}.",
         state="UP" if virtual.up else "DOWN",
         time=span(now - virtual.since_at),
         weight=virtual.live_weight,
@@ -41,9 +41,9 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
     if virtual.shield is not None:
         yield from _shield(virtual.shield, now)
     if virtual.listening:
-        yield Sentence("It does not listen: {reason}.", reason=virtual.listening)
+        yield Sentence("It is not listening: {reason}.", reason=virtual.listening)
     if balancer.plane_error:
-        yield Sentence("The data plane fails: {reason}.", reason=balancer.plane_error)
+        yield Sentence("The data plane has failed: {reason}.", reason=balancer.plane_error)
     if filtered := firewall(balancer, now):
         yield filtered
     yield from _idle_servers(virtual, now)
@@ -51,13 +51,13 @@ def service(virtual: ServiceSnapshot, balancer: BalancerSnapshot, now: float) ->
 
 def _who_answers(virtual: ServiceSnapshot) -> Iterator[Sentence]:
     if virtual.waits:
-        yield Sentence("It takes no connections yet: it waits for the first results of its checks.")
+        yield Sentence("It accepts no connections until the first health check results are available.")
     if virtual.uses_sorry_server:
-        yield Sentence("The sorry server answers.")
+        yield Sentence("The sorry server receives the traffic.")
     elif not virtual.up and any(real.gets_connections for real in virtual.servers):
-        yield Sentence("The servers that are left answer: it has no sorry server.")
+        yield Sentence("The remaining servers receive the traffic because there is no sorry server.")
     elif not virtual.up:
-        yield Sentence("Nobody answers: it has no sorry server.")
+        yield Sentence("No server is available to clients, and there is no sorry server.")
 
 
 def _idle_servers(virtual: ServiceSnapshot, now: float) -> Iterator[Sentence]:
@@ -69,7 +69,7 @@ def _idle_servers(virtual: ServiceSnapshot, now: float) -> Iterator[Sentence]:
     if len(idle) > MAX_NAMED:
         named.append(in_words("…"))
     yield Sentence(
-        "{count} of {all} servers get no new connections: {named}.", count=len(idle), all=len(servers), named=several(named)
+        "{count} of {all} servers receive no new connections: {named}.", count=len(idle), all=len(servers), named=several(named)
     )
 
 
@@ -77,51 +77,55 @@ def _shield(shield: ShieldState, now: float) -> Iterator[Sentence]:
     rate = shield.strangers_per_s
     if shield.since_at is not None:
         yield Sentence(
-            "Its shield has been up for {time}: unknown clients, who send {rate} SYNs a second, must first prove their address.",
+            "The SYN challenge has been active for {time}; unverified clients are sending {rate} SYNs per second.",
             time=span(now - shield.since_at),
             rate=rate,
         )
     elif shield.above is not None:
         yield Sentence(
-            "Its shield goes up when unknown clients send more than {above} SYNs a second; now it is {rate}.",
+            "The SYN challenge activates above {above} SYNs per second from unverified clients; the current rate is {rate}.",
             above=shield.above,
             rate=rate,
         )
     if shield.offenders:
         named = ", ".join(offender.source for offender in shield.offenders)
-        yield Sentence("Sources above their limits get no new connections, most often {named}.", named=named)
+        yield Sentence("New connections from sources that exceed their limits are rejected; top sources: {named}.", named=named)
 
 
 def firewall(balancer: BalancerSnapshot, now: float) -> Sentence | None:
-    """Say what the host's firewall has dropped, and when. The plane counts neither by client nor by service."""
+    """Report drops by the host firewall. The data plane does not count them per client or per service."""
     count = balancer.packets.get("drop_filtered")
     if not count:
         return None
     if balancer.filtered_at is None:
-        return Sentence("The firewall of this host has dropped first packets ({count} in all); when is not known.", count=count)
+        return Sentence(
+            "The host firewall has dropped new connections at an unknown time (packets dropped: {count}).", count=count
+        )
     values = {"count": count, "time": span(now - balancer.filtered_at)}
     if is_filtering(balancer, now):
         return Sentence(
-            "The firewall of this host drops first packets, of whichever clients ({count} in all, the last {time} ago): "
-            "nft list ruleset.",
+            "The host firewall is dropping new connections, not necessarily to this service (packets dropped: {count}, "
+            "most recently {time} ago); see nft list ruleset.",
             **values,
         )
-    return Sentence("The firewall of this host has dropped no first packet for {time} ({count} before that).", **values)
+    return Sentence("The host firewall has dropped no new connections for {time} (packets dropped earlier: {count}).", **values)
 
 
 def is_filtering(balancer: BalancerSnapshot, now: float) -> bool:
-    """Whether the host's firewall has dropped a first packet so lately that it may be why a client gets no answer."""
+    """Whether the host firewall dropped a first packet recently enough to explain an unanswered client."""
     return balancer.filtered_at is not None and now - balancer.filtered_at < MENTIONED_S
 
 
 def elsewhere(snapshot: Snapshot, virtual: ServiceSnapshot) -> Iterator[Sentence]:
-    """Say why a service that is well has no clients here."""
+    """Explain why a healthy service receives no traffic on this node."""
     if (router := moved_elsewhere(snapshot, virtual.address)) is not None:
-        yield Sentence("Clients do not come to this node: {name} is {state} here.", name=router.name, state=router.state)
+        yield Sentence(
+            "This node receives no client traffic because {name} is in {state} state.", name=router.name, state=router.state
+        )
 
 
 def moved_elsewhere(snapshot: Snapshot, address: str) -> InstanceSnapshot | None:
-    """Return the virtual router that has an address, if this node is not its master."""
+    """Return the VRRP instance that holds an address, if this node is not its master."""
     for router in snapshot.director.instances:
         if router.state != "MASTER" and any(virtual.partition("/")[0] == address for virtual in router.addresses):
             return router
@@ -129,9 +133,9 @@ def moved_elsewhere(snapshot: Snapshot, address: str) -> InstanceSnapshot | None
 
 
 def other_service(balancer: BalancerSnapshot) -> Iterator[Sentence]:
-    """Explain a service that the plane has, and the file has not."""
-    yield Sentence("It is not in the file: Relevo does not check its servers, and relevo ipvsadm -L -n lists them.")
+    """Explain a service that is in the data plane but not in the configuration."""
+    yield Sentence("It is not in the configuration, so its servers are not health-checked; list them with relevo ipvsadm -L -n.")
     if balancer.plane == "ipvs":
-        yield Sentence("It is the kernel's, and a reload leaves it alone.")
+        yield Sentence("It exists only in the kernel's IPVS table, and a reload does not change it.")
     else:
-        yield Sentence("It was added by relevo ipvsadm, and does not outlast a restart of the daemon or its balancer.")
+        yield Sentence("It was added with relevo ipvsadm and is lost when the daemon or the balancer process restarts.")

@@ -1,7 +1,7 @@
-"""Finds what a name means in a snapshot, and explains each thing that it means under a heading.
+"""Resolves a name in a snapshot, and explains each matching object under its own heading.
 
-A name may mean several things: an address is that of every virtual server on it. The things' own names are tried first. Only if
-none fits, a name that merely occurs in something counts, such as the interface of an instance.
+A name can match several objects: an address matches every virtual server that uses it. Primary names are tried first. Secondary
+names, such as the interface of an instance, apply only if no primary name matches.
 """
 
 from __future__ import annotations
@@ -71,8 +71,8 @@ def _by_secondary_names(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Expla
             yield router.name, [*instance(router, now)]
     for virtual in snapshot.balancer.services:
         if is_meant(*service_names.names_of_sorry_server(virtual)):
-            sorry = Sentence("It is the sorry server: it answers while the quorum is missing.")
-            unused = Sentence("It is not in the data plane, and gets no connections.")
+            sorry = Sentence("It is the sorry server, which receives traffic while the virtual server has no quorum.")
+            unused = Sentence("It is not in the data plane and receives no connections.")
             yield f"{virtual.sorry_server} of {title(virtual)}", [sorry, unused]
     for session in snapshot.director.sessions:
         if is_meant(session.name, session.neighbour):
@@ -81,7 +81,7 @@ def _by_secondary_names(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Expla
 
 
 def _directors(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
-    """Explain another director: since when it is silent, or else what it last said."""
+    """Explain a peer: how long it has been unreachable, or else the health that it last reported."""
     now = snapshot.taken_at
     silent = {director.address: director for director in snapshot.balancer.silent_directors}
     for missed in silent.values():
@@ -93,5 +93,5 @@ def _directors(snapshot: Snapshot, is_meant: Matcher) -> Iterator[Explanation]:
             state: Reason | str = director.level or "-"
             if director.worst:
                 state = Reason(Why.OF, (director.level, director.why or director.worst))
-            sentence = Sentence("It said {time} ago how it is: {state}.", time=span(now - director.heard_at), state=state)
+            sentence = Sentence("Health reported {time} ago: {state}.", time=span(now - director.heard_at), state=state)
             yield f"director {director.name}", [sentence]

@@ -1,11 +1,11 @@
-"""What the changes of a file mean for clients: what happens, what does not, and what nobody can know from this node.
+"""Predicts the client impact of a configuration change: certain, none, or unknown from this node.
 
-The operations of a reload (``node.plan``) are what this node does. They do not say how other nodes and servers answer to that,
-and most settings make none. So each setting that differs is judged by its rule, and one without a rule is not known:
+The operations of a reload (``node.plan``) cover only local actions. They do not show how peers and real servers react, and most
+settings cause no operation. Each changed setting is therefore assessed by a rule; without a rule, its impact is unknown:
 
-    happens     [192.0.2.80]:tcp:80 10.0.0.1:80 HTTP_GET: asked once, and failed (status: 500): the server is out of …
-    harmless    global_defs mail recipients: clients notice nothing of it
-    not known   VI_1 advert_interval_s: all nodes must agree on advert_int: until they do, two may be master
+    happens     [192.0.2.80]:tcp:80 10.0.0.1:80 HTTP_GET: trial check failed (status: 500): the server will be out of …
+    harmless    global_defs mail recipients: clients are not affected
+    not known   VI_1 advert_interval_s: advert_int must match on all nodes; a mismatch can cause split brain
 """
 
 from __future__ import annotations
@@ -31,23 +31,23 @@ def of_settings(situation: Situation) -> Iterator[Consequence]:
 
 
 def of_file(purpose: str, path: str, situation: Situation) -> Iterable[Consequence]:
-    """Return the consequences of another content in a file that the configuration names."""
+    """Return the consequences of changed content in a file that the configuration refers to."""
     return FILE_RULES.get(purpose, not_known)(Change(path, None, None, ()), situation)
 
 
 def together(consequences: Iterable[Consequence], steps: Sequence[Step]) -> list[Consequence]:
-    """Return one consequence for all subjects that have the same, the gravest first. ``steps`` are those of the same reload."""
+    """Merge identical consequences and sort them, most severe first. ``steps`` are the operations of the same reload."""
     operations_break = any(step.breaks for step in steps)
     subjects: dict[tuple[Certainty, Reason], dict[str, None]] = {}
     for consequence in consequences:
-        # Which setting made an operation that breaks something is not known: a weight may cost the quorum.
+        # A disruptive operation cannot be attributed to one setting: a weight change may cause loss of quorum.
         if not (operations_break and consequence.why.kind == Why.CONNECTIONS_STAY):
             subjects.setdefault((consequence.certainty, consequence.why), {}).update(dict.fromkeys(consequence.subjects))
-    # Settings that are harmless each may end an outage, as a lower quorum does. One that is lost has its operation that breaks.
+    # Individually harmless settings, such as a lower quorum, may end an outage. Loss of quorum has its own disruptive step.
     gaining = dict.fromkeys(step.name for step in steps if step.do is Do.CHANGE_QUORUM and not step.breaks)
     if gaining and all(certainty is Certainty.HARMLESS for certainty, _ in subjects):
         subjects[Certainty.HAPPENS, Reason(Why.QUORUM_RETURNS)] = gaining
-    # A server may leave by settings that are harmless each, as for a new check with ``alpha``, and get a connection before that.
+    # Individually harmless settings, such as a new check with ``alpha``, may remove a server that has just got a connection.
     leaving = dict.fromkeys(step.name for step in steps if step.do is Do.DELETE_SERVER)
     if leaving and all(certainty is Certainty.HARMLESS for certainty, _ in subjects):
         subjects[Certainty.HAPPENS, Reason(Why.SERVER_LEAVES)] = leaving
@@ -68,7 +68,7 @@ def _changes(before: Any, after: Any, subject: str, within: tuple[msgspec.Struct
 
 
 def _pairs(before: Any, after: Any, field: str) -> Iterator[tuple[str, Any, Any]]:
-    """Yield a field with both values; of a list of declarations those that differ, as a reload finds them again."""
+    """Yield a field's old and new value; for a list of blocks, yield those that differ, matched as in a reload."""
     former, new = _declarations(before, field), _declarations(after, field)
     if former is None or new is None:
         yield field, getattr(before, field), getattr(after, field)

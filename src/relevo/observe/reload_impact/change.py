@@ -1,4 +1,4 @@
-"""One setting that a file changes, and what a node knows to judge it by."""
+"""A changed setting, and the context needed to assess its impact."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class Situation(NamedTuple):
-    """The configuration in use and the ``new`` one, the data plane, and the instances and services that the workers report."""
+    """The active and the ``new`` configuration, the data plane, and the instances and services that the workers report."""
 
     former: Configuration
     new: Configuration
@@ -26,7 +26,7 @@ class Situation(NamedTuple):
 
 
 class Change(NamedTuple):
-    """A setting as it is and as it would be; ``None`` where it is absent. ``within`` are the new declarations around it."""
+    """The old and new value of a setting (``None`` if absent). ``within`` lists the enclosing blocks of the new configuration."""
 
     subject: str
     before: Any
@@ -34,7 +34,7 @@ class Change(NamedTuple):
     within: tuple[msgspec.Struct, ...]
 
     def around(self, kind: type[T]) -> T:
-        """Return the declaration of this type that has the setting."""
+        """Return the enclosing block of this type."""
         return next(declaration for declaration in self.within if isinstance(declaration, kind))
 
     def means(self, certainty: Certainty, why: Why, *values: str | Reason) -> list[Consequence]:
@@ -46,10 +46,10 @@ Rule = Callable[[Change, Situation], Iterable[Consequence]]
 
 
 def always(certainty: Certainty, why: Why, *values: str) -> Rule:
-    """Return the rule for a setting whose change means the same whatever its values are."""
+    """Return a rule whose result does not depend on the values of the setting."""
     return lambda change, _: change.means(certainty, why, *values)
 
 
 not_known = always(Certainty.NOT_KNOWN, Why.NOT_FORESEEN)
-"""The rule of every setting that has no other."""
+"""The default rule."""
 unnoticed = always(Certainty.HARMLESS, Why.UNNOTICED)

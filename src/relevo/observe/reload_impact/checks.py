@@ -1,10 +1,10 @@
-"""What ``relevo plan`` says of health checks that a file adds or changes.
+"""The impact of added or changed health checks, for ``relevo plan``.
 
-A file does not tell whether a server will pass a new check, so the check is run once before the reload:
+The configuration does not show whether a server will pass a new check, so the check is run once before the reload:
 
-    changed_checks   finds the checks whose results so far say nothing
-    to_ask           chooses those that may be run; the caller runs them, as this module does no I/O
-    answered         says what the results mean for each server, and for its service
+    changed_checks   finds the checks whose previous results no longer apply
+    to_ask           selects those that may be run; the caller runs them, because this module does no I/O
+    answered         derives the impact on each server and its service from the results
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from relevo.model.reason import Reason, Why
 from relevo.observe.reload_impact.change import Change, Situation
 
 MAX_ASKED: Final = 64
-"""Checks that a plan asks, all at once: an edit of a template may change ten thousand, and a plan is to be no flood."""
+"""Maximum number of concurrent trial checks. Editing a template can change 10,000 checks, and a plan must not cause a flood."""
 
 
 class ChangedCheck(NamedTuple):
-    """A check that is new, or another than before."""
+    """A check that was added or changed."""
 
     service: VirtualServer
     server: RealServer
@@ -34,7 +34,7 @@ class ChangedCheck(NamedTuple):
 
 
 def changed_checks(former: Configuration, new: Configuration, *, other_tls_files: bool) -> list[ChangedCheck]:
-    """Return the checks whose results so far say nothing of those after a reload."""
+    """Return the checks whose previous results will not apply after a reload."""
     former_checks = {
         (service.name, server.endpoint): server.checks for service in former.virtual_servers for server in service.real_servers
     }
@@ -50,7 +50,7 @@ def changed_checks(former: Configuration, new: Configuration, *, other_tls_files
 
 
 def to_ask(changed: list[ChangedCheck]) -> tuple[AskedCheck, ...]:
-    """Return the checks to ask. No script is among them: a file that is only planned runs nothing on this node."""
+    """Return the checks to run. Scripts are excluded, because a dry run must not execute anything on this node."""
     harmless = (check for _, _, check in changed if isinstance(check, AskedCheck))
     return tuple(dict.fromkeys(harmless))[:MAX_ASKED]  # services that share a server may have the same check
 
@@ -58,9 +58,9 @@ def to_ask(changed: list[ChangedCheck]) -> tuple[AskedCheck, ...]:
 def answered(
     changed: list[ChangedCheck], answers: Mapping[Check, Result | None], down: Collection[tuple[str, Endpoint]] = ()
 ) -> Iterator[Consequence]:
-    """Yield what the ``answers`` mean. A check that is not among them was not asked; ``None`` did not end in time.
+    """Yield the impact of the trial results. A check missing from ``answers`` was not run; ``None`` means that it timed out.
 
-    ``down`` are the servers that fail now, each with the name of its service; one without a port has port 0.
+    ``down`` lists the servers that are currently down, each with its service name; a server without a port has port 0.
     """
     failing: defaultdict[str, set[Endpoint]] = defaultdict(set)  # by service; a server that fails two checks counts once
     for service, server, check in changed:
@@ -83,22 +83,22 @@ def _meaning(check: Check, answers: Mapping[Check, Result | None]) -> tuple[Cert
     result = answers[check]
     if result is None:
         return Certainty.NOT_KNOWN, Reason(Why.STILL_WAITS)
-    if isinstance(check, AgentCheck) and result.failure is not Failure.AGENT:  # it may set the weight; silence changes nothing
+    if isinstance(check, AgentCheck) and result.failure is not Failure.AGENT:  # may set the weight; no reply changes nothing
         return Certainty.NOT_KNOWN, Reason(Why.AGENT_ANSWERED, (result.reason or result.detail,))
     if result.reason is None:
         return Certainty.HARMLESS, Reason(Why.CHECK_PASSES)
-    if result.local:  # the reload may bring what is missing: the address to ask from, or the right to send pings
+    if result.local:  # the reload may provide the missing source address or ping privilege
         return Certainty.NOT_KNOWN, Reason(Why.CANNOT_ASK, (result.reason,))
     return Certainty.HAPPENS, Reason(Why.CHECK_FAILS, (result.reason,))
 
 
 def asked(_change: Change, _situation: Situation) -> list[Consequence]:
-    """Judge a changed setting of a check: it has no consequence of its own, as ``answered`` speaks for the whole check."""
+    """Rule for a changed check setting. It yields nothing, because ``answered`` assesses the check as a whole."""
     return []
 
 
 def comes_or_goes(change: Change, _: Situation) -> list[Consequence]:
-    """Judge a check that is removed; one that is added is asked."""
+    """Rule for a removed check. An added check gets a trial run instead."""
     return change.means(Certainty.NOT_KNOWN, Why.UNCHECKED) if change.after is None else []
 
 

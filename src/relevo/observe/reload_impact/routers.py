@@ -1,4 +1,4 @@
-"""What a change of a virtual router means: who has the addresses afterwards, and what becomes of connections if they move."""
+"""The impact of a change to a VRRP instance: which node holds the VIPs afterwards, and whether connections survive."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from relevo.observe.snapshot import InstanceSnapshot
 
 
 def shared(keyword: str) -> Rule:
-    """Return the rule for a setting without which nodes do not hear each other. The file of another node is not known here."""
+    """Return the rule for a setting that must match on all nodes. The configuration of peers is not known here."""
     return always(Certainty.NOT_KNOWN, Why.MUST_AGREE, keyword)
 
 
 def interval(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge ``advert_int``. An advert of version 3 tells backups how long to wait (RFC 9568 §6.1); version 2 drops another."""
+    """Assess ``advert_int``. VRRPv3 backups adopt the master's interval (RFC 9568 §6.1); VRRPv2 drops mismatched adverts."""
     rule = shared("advert_int") if change.around(VrrpInstance).version == 2 else unnoticed
     return list(rule(change, situation))
 
 
 def comes_or_goes(change: Change, _: Situation) -> list[Consequence]:
-    """Judge an instance that is added or removed. The operations say what this node does with the addresses."""
+    """Assess an added or removed instance. The reload's operations show the effect on local addresses."""
     return change.means(Certainty.NOT_KNOWN, Why.NEW_ROUTER if change.before is None else Why.LEFT_TO_OTHERS)
 
 
 def tracked(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge a change of what instances track: it has no result before the reload."""
+    """Assess a change to trackers, which have no result before the reload."""
     return change.means(Certainty.NOT_KNOWN, Why.TRACKER_DECIDES, _connections(situation))
 
 
 def election(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge a priority, or a setting of preemption, by the priorities that this node has heard."""
+    """Assess a priority or preemption setting against the priorities that this node has received."""
     instance = change.around(VrrpInstance)
     running = situation.instances.get(instance.name)
     if running is not None and running.state == "MASTER":
@@ -53,7 +53,7 @@ def _effective(instance: VrrpInstance, running: InstanceSnapshot) -> int:
 def _as_master(change: Change, situation: Situation, running: InstanceSnapshot, priority: int) -> list[Consequence]:
     if priority >= running.priority:
         return change.means(Certainty.HARMLESS, Why.STAYS_MASTER)
-    # Backups send nothing (RFC 9568 §6.4.2). A master knows a priority only of the node that it took the addresses from.
+    # Backups send no adverts (RFC 9568 §6.4.2), so a master knows only the priority of the node that it preempted.
     match running.why:
         case Reason(Why.MASTER_LOWER, (str(other), str(heard))) if priority < int(heard):
             return change.means(Certainty.HAPPENS, Why.FALLS_BELOW, other, heard, _connections(situation))
@@ -65,7 +65,7 @@ def _as_backup(change: Change, situation: Situation, running: InstanceSnapshot, 
     master = running.master_address, str(running.master_priority)
     if priority < running.master_priority or not (instance.preempt or priority == PRIORITY_OWNER):
         return change.means(Certainty.HARMLESS, Why.STAYS_BACKUP, *master)
-    # A group moves as a whole or not at all, a tie goes by the addresses, and after a hand-over a node waits to be called back.
+    # A sync group moves as a whole, a tie is decided by IP address, and a planned failover blocks preemption until undone.
     grouped = any(instance.name in group.members for group in situation.new.sync_groups)
     handed_over = isinstance(running.why, Reason) and running.why.kind == Why.HANDED_OVER
     if grouped or handed_over or running.waiting or priority == running.master_priority:
@@ -74,6 +74,6 @@ def _as_backup(change: Change, situation: Situation, running: InstanceSnapshot, 
 
 
 def _connections(situation: Situation) -> Reason:
-    """Return what becomes of open connections when the addresses move. Those of a proxy are sockets of its own node."""
+    """Return the effect of a failover on open connections. Proxy connections are local sockets, so they never survive."""
     synchronised = situation.new.global_defs.lvs_sync_daemon is not None and situation.plane != "proxy"
     return Reason(Why.SYNCED_GO_ON if synchronised and situation.new.virtual_servers else Why.CONNECTIONS_END)

@@ -1,6 +1,6 @@
-"""The rule of each setting of the model. One that is not named here is "not known", and so is one that is added to the model.
+"""Maps each model field to its impact rule. A field that is not listed, including a new one, has unknown impact.
 
-A type that has rules is compared field by field. The rule of a field that holds such values is for one that comes or goes.
+A type that has rules is compared field by field. The rule of a field of such a type applies when a value is added or removed.
 """
 
 from __future__ import annotations
@@ -118,4 +118,4 @@ FILE_RULES: Final[dict[str, Rule]] = {
     "lvs_sync_key": synchronisation,
     "directors_key": directors,
 }
-"""For a file that the configuration names and that has another content now, by what it is for."""
+"""Rules for changed content of a file that the configuration refers to, by the file's purpose."""

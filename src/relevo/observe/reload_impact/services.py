@@ -1,8 +1,8 @@
-"""What a change of a virtual server means for its clients, and what its real servers need for it, for ``relevo plan``.
+"""The client impact of a change to a virtual server, and what it requires of the real servers, for ``relevo plan``.
 
-Each public function judges one kind of change, and ``rules`` says which field has which judge. A judge answers that clients
-notice it (``HAPPENS``), that they do not (``HARMLESS``), or that this node cannot know (``NOT_KNOWN``). An empty list means that
-another judge speaks for the change.
+Each public function is the rule for one kind of change; ``rules`` maps fields to them. A rule reports that clients are affected
+(``HAPPENS``), that they are not (``HARMLESS``), or that this node cannot tell (``NOT_KNOWN``). An empty list means that another
+rule covers the change.
 """
 
 from __future__ import annotations
@@ -22,71 +22,71 @@ NEEDS: Final = {
     Forwarding.TUN: Why.NEEDS_TUNNEL,
     Forwarding.FULLNAT: Why.NEEDS_TRUST,
 }
-"""What a real server needs. A check that passes does not show it: it asks at the server's own address, from the director's."""
+"""Requirements on a real server. Checks do not verify them, because they connect from the node to the server's own address."""
 _BY_ADDRESS: Final = HASHING | {"dh"}
-"""Schedulers whose clients count on their server."""
+"""Schedulers that clients rely on to reach the same server each time."""
 
 
 def rehearsed(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge a setting that only changes the plane's table: harmless, provided that the balancer has rehearsed this service."""
+    """Assess a setting that changes only the data plane's table: harmless if the balancer's dry run covered this service."""
     if change.around(VirtualServer).name not in situation.services:
         return list(not_known(change, situation))
     return change.means(Certainty.HARMLESS, Why.CONNECTIONS_STAY)
 
 
 def scheduler(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge ``lb_algo``."""
+    """Assess ``lb_algo``."""
     return moves_clients(change, situation) if {change.before, change.after} & _BY_ADDRESS else rehearsed(change, situation)
 
 
 def moves_clients(change: Change, _: Situation) -> list[Consequence]:
-    """Judge a setting by which a client comes back to its server."""
+    """Assess a setting that keeps a client on the same server."""
     return change.means(Certainty.HAPPENS, Why.ANOTHER_SERVER)
 
 
 def weight(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge the weight of a real server."""
-    if not change.before:  # with 0 it had no clients: that it can serve them is as open as of a new server
+    """Assess the weight of a real server."""
+    if not change.before:  # with weight 0 it had no clients, so it is as untested as a new server
         return forwarding(change, situation)
     if change.around(VirtualServer).scheduler not in _BY_ADDRESS:
         return rehearsed(change, situation)
-    if not change.after:  # a hash may go on sending its share of the clients there, to be refused
+    if not change.after:  # a hash scheduler may keep sending it clients, which are then refused
         return list(not_known(change, situation))
     return moves_clients(change, situation)
 
 
 def forwarding(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge how a server is reached."""
+    """Assess how a server is reached."""
     return _needs(change, change.around(RealServer).forwarding, situation)
 
 
 def method(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge ``lb_kind`` of a real server. IPVS keeps the method with each connection, the ebpf plane with the server."""
+    """Assess ``lb_kind`` of a real server. IPVS stores the method per connection, the ebpf data plane per server."""
     breaks = change.means(Certainty.HAPPENS, Why.METHOD_BREAKS) if situation.plane == "ebpf" else []
     return breaks + forwarding(change, situation)
 
 
 def default_forwarding(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge ``lb_kind`` of a service, for its sorry server: real servers inherit it, and are judged by themselves."""
+    """Assess ``lb_kind`` of a service for its sorry server. Real servers inherit it and are assessed separately."""
     service = change.around(VirtualServer)
     inherits = service.sorry_server is not None and service.sorry_forwarding is None
     return _needs(change, service.forwarding, situation) if inherits else []
 
 
 def inherited(_: Change, __: Situation) -> list[Consequence]:
-    """Say nothing of a setting that checks inherit: they are asked."""
+    """Yield nothing for a setting that checks inherit: their trial runs cover it."""
     return []
 
 
 def server_comes_or_goes(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge a real server that is added or removed."""
+    """Assess an added or removed real server."""
     if change.after is None:
         return change.means(Certainty.HAPPENS, Why.SERVER_LEAVES)
     return _needs(change, change.after.forwarding, situation)
 
 
 def service_comes_or_goes(change: Change, situation: Situation) -> list[Consequence]:
-    """Judge a virtual server that is added or removed."""
+    """Assess an added or removed virtual server."""
     if change.after is None:
         return change.means(Certainty.HAPPENS, Why.SERVICE_ENDS)
     kinds = dict.fromkeys(server.forwarding for server in change.after.possible_servers) or [change.after.forwarding]
@@ -94,6 +94,6 @@ def service_comes_or_goes(change: Change, situation: Situation) -> list[Conseque
 
 
 def _needs(change: Change, kind: Forwarding, situation: Situation) -> list[Consequence]:
-    # The proxy opens connections of its own: servers see the director's address, as with FULLNAT.
+    # The proxy opens its own connections, so servers see the node's address, as with FULLNAT.
     need = NEEDS[Forwarding.FULLNAT if situation.plane == "proxy" else kind]
     return change.means(Certainty.NOT_KNOWN, Why.SERVERS_NEED, kind.value, Reason(need))
