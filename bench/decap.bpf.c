@@ -13,4 +13,4 @@ int unwrap(struct __sk_buff *skb)
 	return bpf_skb_adjust_room(skb, -(int)sizeof(*ip), BPF_ADJ_ROOM_MAC, 0) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
 
-char terms[] SEC("license") = "Dual BSD/GPL";
+char license_string[] SEC("license") = "Dual BSD/GPL";

@@ -20,7 +20,7 @@ struct {
 	TYPE(value, struct plan);
 } plans SEC(".maps");
 
-INLINE struct plan *the_plan(void)
+INLINE struct plan *get_plan(void)
 {
 	__u32 key = 0;
 
@@ -50,7 +50,7 @@ int traffic_send(struct xdp_md *frame)
 	void *begin = (void *)(long)frame->data, *end = (void *)(long)frame->data_end;
 	struct iphdr *ip = begin + sizeof(struct ethhdr);
 	__be16 *port = (void *)(ip + 1);
-	struct plan *plan = the_plan();
+	struct plan *plan = get_plan();
 	__be32 source;
 
 	if (!plan || !restore(frame, plan) || (void *)(port + 1) > end)
@@ -70,7 +70,7 @@ int traffic_receive(struct xdp_md *frame)
 	void *begin = (void *)(long)frame->data, *end = (void *)(long)frame->data_end;
 	struct ethhdr *ethernet = begin;
 	struct iphdr *ip = (void *)(ethernet + 1);
-	struct plan *plan = the_plan();
+	struct plan *plan = get_plan();
 
 	if (!plan || (void *)(ip + 1) > end || ethernet->h_proto != be16(ETH_P_IP) || ip->protocol != IPPROTO_UDP)
 		return XDP_PASS;
@@ -82,7 +82,7 @@ int traffic_receive(struct xdp_md *frame)
 SEC("tc")
 int traffic_receive_tc(struct __sk_buff *skb)
 {
-	struct plan *plan = the_plan();
+	struct plan *plan = get_plan();
 
 	if (!plan || skb->protocol != be16(ETH_P_IP) || skb->len < 42)
 		return TC_ACT_UNSPEC;
@@ -97,4 +97,4 @@ int traffic_pass(struct xdp_md *frame)
 	return XDP_PASS;
 }
 
-char terms[] SEC("license") = "Dual BSD/GPL";
+char license_string[] SEC("license") = "Dual BSD/GPL";

@@ -39,7 +39,7 @@ INLINE __be16 port_of(__u32 n)
 	return be16(1024 + (n & 31));
 }
 
-INLINE struct plan *the_plan(void)
+INLINE struct plan *get_plan(void)
 {
 	__u32 key = 0;
 
@@ -75,7 +75,7 @@ int cost_empty(struct xdp_md *frame)
 SEC("xdp")
 int cost_restore(struct xdp_md *frame)
 {
-	struct plan *plan = the_plan();
+	struct plan *plan = get_plan();
 
 	return plan && restore(frame, plan) ? XDP_DROP : XDP_PASS;
 }
@@ -88,7 +88,7 @@ INLINE int shrink(frame_t *frame)
 SEC("xdp")
 int cost_room(struct xdp_md *frame)
 {
-	struct plan *plan = the_plan();
+	struct plan *plan = get_plan();
 
 	if (!plan || !shrink(frame) || !restore(frame, plan))
 		return XDP_PASS;
@@ -98,26 +98,26 @@ int cost_room(struct xdp_md *frame)
 SEC("xdp")
 int cost_forward(struct xdp_md *frame)
 {
-	struct plan *plan = the_plan();
+	struct plan *plan = get_plan();
 	struct job job = {};
 
 	if (!plan || !shrink(frame) || !restore(frame, plan))
 		return XDP_PASS;
-	job.packet = the_packet();
-	job.settings = the_settings();
+	job.packet = get_packet();
+	job.settings = get_settings();
 	if (!job.packet || !job.settings)
 		return XDP_PASS;
 	if (balance(frame, &job) != GO_ON)
 		return XDP_PASS;
-	return leave(frame, &job.route);
+	return transmit(frame, &job.route);
 }
 
 /* Inserts the next flow. */
 SEC("xdp")
 int cost_fill(struct xdp_md *frame)
 {
-	struct plan *plan = the_plan();
-	struct scratch *work = the_scratch(1);
+	struct plan *plan = get_plan();
+	struct scratch *work = get_scratch(1);
 	__u32 now = (__u32)bpf_jiffies64();
 	struct iphdr *ip;
 
@@ -142,8 +142,8 @@ int cost_fill(struct xdp_md *frame)
 SEC("xdp")
 int cost_neighbour(struct xdp_md *frame)
 {
-	struct plan *plan = the_plan();
-	struct packet *p = the_packet();
+	struct plan *plan = get_plan();
+	struct packet *p = get_packet();
 	struct server *s;
 	struct neighbour *neighbour;
 
@@ -152,16 +152,16 @@ int cost_neighbour(struct xdp_md *frame)
 	s = bpf_map_lookup_elem(&servers, &plan->server);
 	if (!s)
 		return XDP_PASS;
-	neighbour = neighbour_of(p, &anyone, &s->address);
+	neighbour = neighbour_of(p, &any_address, &s->address);
 	if (!neighbour)
 		return XDP_PASS;
-	neighbour->source = anyone;
+	neighbour->source = any_address;
 	neighbour->destination = s->address;
 	neighbour->interface = frame->ingress_ifindex;
-	neighbour->addressee = p->addressee;
-	neighbour->life = 1U << 30;
-	neighbour->expires = (__u32)bpf_jiffies64() + neighbour->life;
+	neighbour->mac_suffix = p->mac_suffix;
+	neighbour->lifetime = 1U << 30;
+	neighbour->expires = (__u32)bpf_jiffies64() + neighbour->lifetime;
 	return XDP_DROP;
 }
 
-char terms[] SEC("license") = "Dual BSD/GPL";
+char license_string[] SEC("license") = "Dual BSD/GPL";

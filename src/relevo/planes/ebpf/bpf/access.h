@@ -7,10 +7,10 @@
 #include "count.h"
 
 /* Returns the enum access of the packet's source. The match is counted if the source is denied, or if `last` is set. */
-GLOBAL int access_of_source(__u32 last)
+GLOBAL int lookup_access(__u32 last)
 {
-	struct scratch *work = the_scratch(0);
-	struct packet *p = the_packet();
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
 	struct listing *found;
 
 	if (!work || !p)

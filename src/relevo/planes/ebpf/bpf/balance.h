@@ -31,7 +31,7 @@ struct job {
 	struct settings *settings;
 	struct route route;
 	struct connection *entry; /* null under one-packet scheduling */
-	__u32 place;            /* the entry's slot */
+	__u32 slot_id;            /* the entry's slot */
 	__u32 server;
 	__u32 draining;         /* only replies from the server refresh the connection's timeout */
 };
@@ -55,7 +55,7 @@ INLINE void client_at_server(const struct connection *e, struct address *address
 }
 
 /* Sets up the route to a local process. */
-INLINE enum reason route_home(struct route *route)
+INLINE enum reason route_local(struct route *route)
 {
 #ifdef RELEVO_XDP
 	return PASS_SLOW;
@@ -68,10 +68,10 @@ INLINE enum reason route_home(struct route *route)
 
 #ifndef RELEVO_XDP
 
-/* Finds the route between addresses of the other IP version. `is_here` means that the destination is a local process. */
-INLINE enum reason route_across(frame_t *frame, struct job *job, const struct address *from, const struct address *to, int is_here)
+/* Finds the route between addresses of the other IP version. `to_local` means that the destination is a local process. */
+INLINE enum reason route_nat64(frame_t *frame, struct job *job, const struct address *from, const struct address *to, int to_local)
 {
-	enum reason reason = is_here ? route_home(&job->route) : find_route(frame, job->packet, from, to, &job->route);
+	enum reason reason = to_local ? route_local(&job->route) : find_route(frame, job->packet, from, to, &job->route);
 
 	return reason == PASS_LOCAL ? DROP_NO_ROUTE : reason;
 }
@@ -79,33 +79,33 @@ INLINE enum reason route_across(frame_t *frame, struct job *job, const struct ad
 #endif
 
 /* Finds the route to the endpoints `t`, which are of the other IP version, and translates the packet. */
-INLINE enum reason forward_across(frame_t *frame, struct job *job, const struct translation *t, int is_here)
+INLINE enum reason forward_nat64(frame_t *frame, struct job *job, const struct translation *t, int to_local)
 {
 #ifdef RELEVO_XDP
 	return PASS_SLOW;
 #else
-	struct icmp_rewrite *r = the_icmp_rewrite();
+	struct icmp_rewrite *r = get_icmp_rewrite();
 	enum reason reason;
 
 	if (!r)
 		return DROP_REWRITE;
 	r->outer = *t;
-	reason = route_across(frame, job, &r->outer.source, &r->outer.destination, is_here);
-	return reason == GO_ON ? cross(frame, job->packet, &job->route) : reason;
+	reason = route_nat64(frame, job, &r->outer.source, &r->outer.destination, to_local);
+	return reason == GO_ON ? translate_nat64(frame, job->packet, &job->route) : reason;
 #endif
 }
 
 /* Finds the route to server `s` and rewrites the packet for it by the server's forwarding method. */
 INLINE enum reason forward(frame_t *frame, struct job *job, const struct server *s, const struct translation *t)
 {
-	struct address source = anyone;
+	struct address source = any_address;
 	struct packet *p = job->packet;
 	enum reason reason;
 	__u32 overhead;
 
 	if (unlikely(s->forwarding == FORWARDING_FULLNAT)) {
-		if (crosses(p, &s->address))
-			return forward_across(frame, job, t, s->is_local);
+		if (needs_nat64(p, &s->address))
+			return forward_nat64(frame, job, t, s->is_local);
 		source = t->source;
 	}
 	reason = find_route(frame, p, &source, &s->address, &job->route);
@@ -121,7 +121,7 @@ INLINE enum reason forward(frame_t *frame, struct job *job, const struct server 
 		return p->dont_fragment ? REFUSED_TOO_BIG : AGAIN_CUT;
 	}
 #ifdef RELEVO_XDP
-	if (job->route.interface != frame->ingress_ifindex && !has_exit(&job->route))
+	if (job->route.interface != frame->ingress_ifindex && !can_redirect(&job->route))
 		return PASS_SLOW;
 #endif
 	if (s->forwarding == FORWARDING_NAT || s->forwarding == FORWARDING_FULLNAT)
@@ -148,7 +148,7 @@ INLINE enum reason to_server(frame_t *frame, struct job *job)
 		t.destination_port = server_port(e, s);
 	} else { /* one-packet scheduling: no connection entry */
 		__u32 first = s->snat_first;
-		struct address *local = crosses(p, &s->address) ? bpf_map_lookup_elem(&snat_addresses, &first) : 0;
+		struct address *local = needs_nat64(p, &s->address) ? bpf_map_lookup_elem(&snat_addresses, &first) : 0;
 
 		t.source = local ? *local : p->source;
 		t.source_port = p->source_port;
@@ -164,17 +164,17 @@ INLINE enum reason to_server(frame_t *frame, struct job *job)
 }
 
 /* Finds the route to a client, and rewrites the packet to the endpoints `t`. */
-INLINE enum reason forward_back(frame_t *frame, struct job *job, const struct translation *t, int is_here)
+INLINE enum reason forward_to_client(frame_t *frame, struct job *job, const struct translation *t, int to_local)
 {
 	struct packet *p = job->packet;
-	enum reason reason = is_here ? route_home(&job->route) : find_route(frame, p, &t->source, &t->destination, &job->route);
+	enum reason reason = to_local ? route_local(&job->route) : find_route(frame, p, &t->source, &t->destination, &job->route);
 
 	if (unlikely(reason != GO_ON))
 		return reason;
 	if (unlikely(!fits_mtu(frame, p, &job->route, 0)))
 		return p->dont_fragment ? REFUSED_TOO_BIG : AGAIN_CUT;
 #ifdef RELEVO_XDP
-	if (job->route.interface != frame->ingress_ifindex && !has_exit(&job->route))
+	if (job->route.interface != frame->ingress_ifindex && !can_redirect(&job->route))
 		return PASS_SLOW;
 #endif
 	return translate(frame, p, t);
@@ -196,38 +196,38 @@ INLINE enum reason to_client(frame_t *frame, struct job *job)
 	t.destination_port = e->client_port;
 	if (unlikely(p->ttl <= 1))
 		return REFUSED_TTL;
-	if (unlikely(e->flags & CONNECTION_FULLNAT) && crosses(p, &e->client))
-		reason = forward_across(frame, job, &t, e->flags & CONNECTION_FROM_HERE);
+	if (unlikely(e->flags & CONNECTION_FULLNAT) && needs_nat64(p, &e->client))
+		reason = forward_nat64(frame, job, &t, e->flags & CONNECTION_FROM_HERE);
 	else
-		reason = forward_back(frame, job, &t, e->flags & CONNECTION_FROM_HERE);
+		reason = forward_to_client(frame, job, &t, e->flags & CONNECTION_FROM_HERE);
 	if (reason != GO_ON)
 		return reason;
 	count_traffic(e->server, TO_CLIENT, p->length);
-	advance(job->settings, p, job->place, e, TO_CLIENT);
+	advance(job->settings, p, job->slot_id, e, TO_CLIENT);
 	return GO_ON;
 }
 
-/* Loads the entry in slot `place` into the job. Returns false if the slot is empty. */
-INLINE int take(struct job *job, __u32 place)
+/* Loads the entry in slot `slot_id` into the job. Returns false if the slot is empty. */
+INLINE int load_entry(struct job *job, __u32 slot_id)
 {
-	job->place = place;
-	job->entry = at_place(place);
+	job->slot_id = slot_id;
+	job->entry = entry_at(slot_id);
 	return !!job->entry;
 }
 
 #ifdef RELEVO_XDP
 
 /* These load the connection of a client's or a server's packet into the job. They return false if there is none. */
-INLINE int take_client(struct job *job)
+INLINE int load_client_entry(struct job *job)
 {
-	job->place = find_forward(job->settings, job->packet, &job->entry);
-	return job->place != NOWHERE;
+	job->slot_id = find_forward(job->settings, job->packet, &job->entry);
+	return job->slot_id != NOWHERE;
 }
 
-INLINE int take_server(struct job *job)
+INLINE int load_server_entry(struct job *job)
 {
-	job->place = find_reverse(job->settings, job->packet, &job->entry);
-	return job->place != NOWHERE || take(job, find_translation(job->packet));
+	job->slot_id = find_reverse(job->settings, job->packet, &job->entry);
+	return job->slot_id != NOWHERE || load_entry(job, find_translation(job->packet));
 }
 
 #else
@@ -236,34 +236,34 @@ INLINE int take_server(struct job *job)
  * These return the slot for a client's or a server's packet, or NOWHERE. The verifier treats the result of a global function as
  * unknown, so it checks the following code once, instead of once per slot and path. That code is too large for repeated checks.
  */
-GLOBAL __u32 place_of_client(void)
+GLOBAL __u32 find_client_slot(void)
 {
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
 
 	return s && p ? find_forward(s, p, 0) : NOWHERE;
 }
 
-GLOBAL __u32 place_of_server(void)
+GLOBAL __u32 find_server_slot(void)
 {
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
-	__u32 place;
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
+	__u32 slot_id;
 
 	if (!s || !p)
 		return NOWHERE;
-	place = find_reverse(s, p, 0);
-	return place == NOWHERE ? find_translation(p) : place;
+	slot_id = find_reverse(s, p, 0);
+	return slot_id == NOWHERE ? find_translation(p) : slot_id;
 }
 
-INLINE int take_client(struct job *job)
+INLINE int load_client_entry(struct job *job)
 {
-	return take(job, place_of_client());
+	return load_entry(job, find_client_slot());
 }
 
-INLINE int take_server(struct job *job)
+INLINE int load_server_entry(struct job *job)
 {
-	return take(job, place_of_server());
+	return load_entry(job, find_server_slot());
 }
 
 #endif
@@ -288,9 +288,9 @@ INLINE int is_unanswered(const struct settings *settings, const struct packet *p
  * client's FIN is visible, so the entry never looks closed. A proxy that reuses its ports would otherwise stay on a drained
  * server.
  */
-INLINE int begins_anew(const struct connection *e, const struct server *s)
+INLINE int is_port_reuse(const struct connection *e, const struct server *s)
 {
-	return is_over(e) || (!s->weight && (!(e->flags & CONNECTION_ACTIVE) || (s->is_spared && e->state != STATE_ESTABLISHED)));
+	return is_closed(e) || (!s->weight && (!(e->flags & CONNECTION_ACTIVE) || (s->is_spared && e->state != STATE_ESTABLISHED)));
 }
 
 /*
@@ -303,12 +303,13 @@ INLINE enum reason find_connection(struct job *job)
 	struct connection *e;
 	struct server *s;
 
-	if (!take_client(job))
+	if (!load_client_entry(job))
 		return PASS_NO_CONNECTION;
 	e = job->entry;
 	job->server = e->server;
 	s = bpf_map_lookup_elem(&servers, &job->server);
-	if (likely(s && s->generation == e->generation && !(unlikely(p->tcp_flags & TCP_SYN) && begins_anew(e, s)))) {
+	if (likely(s && s->generation == e->generation &&
+		   !(unlikely(p->tcp_flags & TCP_SYN) && is_port_reuse(e, s)))) {
 		if (likely(s->weight))
 			return GO_ON;
 		/*
@@ -323,12 +324,12 @@ INLINE enum reason find_connection(struct job *job)
 		return PASS_NO_CONNECTION;
 	if (s && s->generation != e->generation && (p->flags & SETTING_KEEP_ORPHANS))
 		return DROP_ORPHAN;
-	delete(job->place, p->source_port, 0);
+	delete(job->slot_id, p->source_port, 0);
 	job->entry = 0;
 	return p->protocol == IPPROTO_TCP && !(p->tcp_flags & TCP_SYN) ? REFUSED_ORPHAN : PASS_NO_CONNECTION;
 }
 
-INLINE void swap_ends(struct packet *p)
+INLINE void swap_endpoints(struct packet *p)
 {
 	struct address a = p->source;
 	__be16 port = p->source_port;
@@ -363,11 +364,11 @@ INLINE int outer_addresses(frame_t *frame, const struct packet *p, struct transl
 }
 
 /* Forwards an ICMP error to the sender of a packet with the endpoints `quoted`, which are of the other IP version. */
-INLINE enum reason error_across(frame_t *frame, struct job *job, const struct translation *quoted, int is_here)
+INLINE enum reason forward_error_nat64(frame_t *frame, struct job *job, const struct translation *quoted, int to_local)
 {
-	enum reason reason = route_across(frame, job, &quoted->destination, &quoted->source, is_here);
+	enum reason reason = route_nat64(frame, job, &quoted->destination, &quoted->source, to_local);
 
-	return reason == GO_ON ? cross_error(frame, job->packet) : reason;
+	return reason == GO_ON ? nat64_error(frame, job->packet) : reason;
 }
 
 /* Forwards a client-side ICMP error to the server whose packet it quotes. `p` is oriented like a client's packet. */
@@ -375,7 +376,7 @@ INLINE enum reason error_to_server(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
 	struct server *s = bpf_map_lookup_elem(&servers, &job->server);
-	struct icmp_rewrite *r = the_icmp_rewrite();
+	struct icmp_rewrite *r = get_icmp_rewrite();
 	enum reason reason;
 
 	if (!s || !r || !job->entry || !outer_addresses(frame, p, &r->outer))
@@ -383,14 +384,14 @@ INLINE enum reason error_to_server(frame_t *frame, struct job *job)
 	r->inner.source = s->address; /* as the server sent it */
 	r->inner.source_port = server_port(job->entry, s);
 	client_at_server(job->entry, &r->inner.destination, &r->inner.destination_port);
-	if (s->forwarding == FORWARDING_FULLNAT && crosses(p, &s->address))
-		return error_across(frame, job, &r->inner, s->is_local);
-	reason = find_route(frame, p, &anyone, &s->address, &job->route);
+	if (s->forwarding == FORWARDING_FULLNAT && needs_nat64(p, &s->address))
+		return forward_error_nat64(frame, job, &r->inner, s->is_local);
+	reason = find_route(frame, p, &any_address, &s->address, &job->route);
 	if (reason != GO_ON)
 		return reason;
 	if (s->forwarding == FORWARDING_NAT || s->forwarding == FORWARDING_FULLNAT) {
 		r->outer.destination = s->address;
-		swap_ends(p);
+		swap_endpoints(p);
 		return rewrite_icmp(frame, p, &r->outer, &r->inner);
 	}
 	reason = decrement_ttl(frame, p);
@@ -402,7 +403,7 @@ INLINE enum reason error_to_client(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
 	struct connection *e = job->entry;
-	struct icmp_rewrite *r = the_icmp_rewrite();
+	struct icmp_rewrite *r = get_icmp_rewrite();
 	enum reason reason;
 
 	if (!e || !r)
@@ -411,14 +412,14 @@ INLINE enum reason error_to_client(frame_t *frame, struct job *job)
 	r->inner.source_port = e->client_port;
 	r->inner.destination = e->virtual;
 	r->inner.destination_port = e->virtual_port;
-	if (crosses(p, &e->client))
-		return error_across(frame, job, &r->inner, e->flags & CONNECTION_FROM_HERE);
+	if (needs_nat64(p, &e->client))
+		return forward_error_nat64(frame, job, &r->inner, e->flags & CONNECTION_FROM_HERE);
 	r->outer.source = e->virtual;
 	r->outer.destination = e->client;
 	reason = find_route(frame, p, &e->virtual, &e->client, &job->route);
 	if (reason != GO_ON)
 		return reason;
-	swap_ends(p);
+	swap_endpoints(p);
 	return rewrite_icmp(frame, p, &r->outer, &r->inner);
 }
 
@@ -429,10 +430,10 @@ NOINLINE enum reason balance_error(frame_t *frame, struct job *job)
 
 	if (p->ttl <= 1)
 		return PASS_NO_CONNECTION; /* no errors about errors */
-	swap_ends(p); /* as in a reply to the quoted packet */
+	swap_endpoints(p); /* as in a reply to the quoted packet */
 	if (maybe_virtual(job->settings, &p->destination) && find_connection(job) == GO_ON)
 		return error_to_server(frame, job);
-	if (maybe_server(job->settings, &p->source) && take_server(job))
+	if (maybe_server(job->settings, &p->source) && load_server_entry(job))
 		return error_to_client(frame, job);
 	return PASS_NO_CONNECTION;
 }
@@ -441,7 +442,7 @@ NOINLINE enum reason balance_error(frame_t *frame, struct job *job)
  * Returns GO_ON if the packet may open a connection to service `number`, or the reason why not. A packet that the host's firewall
  * has not checked yet is passed to it.
  */
-NOINLINE enum reason admit(frame_t *frame, struct job *job, __u32 number)
+NOINLINE enum reason check_firewall(frame_t *frame, struct job *job, __u32 number)
 {
 	struct service *service = service_at(number);
 	struct packet *p = job->packet;
@@ -454,12 +455,12 @@ NOINLINE enum reason admit(frame_t *frame, struct job *job, __u32 number)
 		if (reason != GO_ON)
 			return reason;
 	} else if (!(p->flags & SETTING_LATE_MARKS) || (p->protocol == IPPROTO_TCP && !(p->tcp_flags & TCP_SYN)) ||
-		   place_of_server() != NOWHERE) {
+		   find_server_slot() != NOWHERE) {
 		return PASS_NOT_OURS;
 	}
-	if (!is_for_here(frame, p))
+	if (!is_local_destination(frame, p))
 		return GO_ON; /* the input chain applies only to local addresses */
-	return ask_filters(frame, p, service ? COPY : UNSEEN_COPY);
+	return pass_to_firewall(frame, p, service ? COPY : UNCHECKED_COPY);
 }
 
 #endif
@@ -467,16 +468,16 @@ NOINLINE enum reason admit(frame_t *frame, struct job *job, __u32 number)
 #ifndef RELEVO_XDP
 
 /* Applies the access lists, and then the service's SYN challenge, to a packet without a connection. */
-NOINLINE int meet_shield(frame_t *frame, struct packet *p, __u32 service)
+NOINLINE int check_flood_protection(frame_t *frame, struct packet *p, __u32 service)
 {
 	__be32 sequence = 0;
 	enum reason reason;
 
-	p->allowed = p->origin == HERE;
+	p->allowed = p->origin == LOCAL_PROCESS;
 	if (service == NOWHERE || p->allowed)
 		return GO_ON;
 	if (p->flags & SETTING_LISTINGS) {
-		int access = access_of_source(p->origin != COPY);
+		int access = lookup_access(p->origin != COPY);
 
 		p->allowed = access == ACCESS_ALLOWED;
 		if (access != ACCESS_UNLISTED)
@@ -486,9 +487,9 @@ NOINLINE int meet_shield(frame_t *frame, struct packet *p, __u32 service)
 		return GO_ON;
 	if (p->tcp_flags & TCP_RST && bpf_skb_load_bytes(frame, p->l4 + __builtin_offsetof(struct tcphdr, seq), &sequence, 4))
 		return GO_ON;
-	reason = shield(service, be32(sequence));
+	reason = check_syn_challenge(service, be32(sequence));
 	if (reason == REFUSED_STRANGER)
-		note_question(sender_of(frame), frame->ifindex);
+		mark_challenge_sent(sender_of(frame), frame->ifindex);
 	return reason;
 }
 
@@ -500,7 +501,7 @@ NOINLINE int meet_shield(frame_t *frame, struct packet *p, __u32 service)
  * Whether a frame is addressed to this host. In promiscuous mode the NIC also receives frames for other hosts, and the kernel has
  * not classified them yet at XDP. An interface with partial checksums is left to TC.
  */
-INLINE int is_addressed_here(frame_t *frame)
+INLINE int has_local_mac(frame_t *frame)
 {
 	__u32 key = frame->ingress_ifindex, *device = bpf_map_lookup_elem(&devices, &key);
 	__u8 *to = frame_begin(frame);
@@ -512,47 +513,47 @@ INLINE int is_addressed_here(frame_t *frame)
 #endif
 
 /* Returns GO_ON if the access lists, the SYN challenge and the firewall allow the packet to open a connection to `service`. */
-INLINE enum reason may_enter(frame_t *frame, struct job *job, __u32 *service)
+INLINE enum reason check_admission(frame_t *frame, struct job *job, __u32 *service)
 {
 #ifdef RELEVO_XDP
 	if (*service == NOWHERE)
 		return PASS_NOT_OURS;
 	job->packet->allowed = 0;
-	return is_addressed_here(frame) ? meet_early(*service, sender_of(frame), frame->ingress_ifindex) : PASS_SLOW;
+	return has_local_mac(frame) ? check_flood_protection_xdp(*service, sender_of(frame), frame->ingress_ifindex) : PASS_SLOW;
 #else
 	struct packet *p = job->packet;
-	int asks = unlikely(p->flags & SETTING_FILTERS) && p->origin == OUTSIDE; /* local packets have passed the firewall */
+	int needs_firewall = unlikely(p->flags & SETTING_FILTERS) && p->origin == EXTERNAL; /* local packets have passed the firewall */
 	enum reason reason = GO_ON;
 
-	if (asks && p->fragment != LATER_FRAGMENT && has_pass()) {
+	if (needs_firewall && p->fragment != LATER_FRAGMENT && has_pass()) {
 		*service = find_service();
-		asks = 0;
+		needs_firewall = 0;
 	}
 	if (unlikely(p->flags & (SETTING_SHIELD | SETTING_LISTINGS | SETTING_LIMITS)))
-		reason = meet_shield(frame, p, *service);
-	if (reason == GO_ON && asks)
-		reason = admit(frame, job, *service);
+		reason = check_flood_protection(frame, p, *service);
+	if (reason == GO_ON && needs_firewall)
+		reason = check_firewall(frame, job, *service);
 	return reason == GO_ON && *service == NOWHERE ? PASS_NOT_OURS : reason;
 #endif
 }
 
 /* Loads the connection that was just opened into `job`; one-packet scheduling makes no entry. */
-INLINE void take_opened(struct job *job)
+INLINE void load_new_entry(struct job *job)
 {
-	struct scratch *work = the_scratch(0);
+	struct scratch *work = get_scratch(0);
 
 	job->entry = 0;
 	if (!work)
 		return;
 	job->server = work->fresh.server;
-	if (work->place == NOWHERE) {
+	if (work->slot_id == NOWHERE) {
 #ifndef RELEVO_XDP
 		if (unlikely(job->packet->fragment))
 			record_scheduled(job->server);
 #endif
 		return;
 	}
-	take(job, work->place);
+	load_entry(job, work->slot_id);
 }
 
 /* Opens a connection if there is a service for the packet. */
@@ -562,16 +563,16 @@ RARE enum reason begin_connection(frame_t *frame, struct job *job)
 	__u32 service;
 
 #ifdef RELEVO_XDP
-	job->packet->origin = OUTSIDE;
+	job->packet->origin = EXTERNAL;
 	job->packet->mark = 0;
 #else
 	job->packet->mark = job->packet->flags & SETTING_MARKS ? frame->mark : 0;
 	/* A port-based mark rule also marks replies, and br_netfilter applies it before TC. Replies must not open connections. */
-	if (unlikely(job->packet->mark) && place_of_server() != NOWHERE)
+	if (unlikely(job->packet->mark) && find_server_slot() != NOWHERE)
 		return PASS_NOT_OURS;
 #endif
 	service = find_service();
-	reason = may_enter(frame, job, &service);
+	reason = check_admission(frame, job, &service);
 	if (reason != GO_ON)
 		return reason;
 	if (unlikely(job->packet->fragment == LATER_FRAGMENT && job->packet->scheduled)) {
@@ -586,26 +587,26 @@ RARE enum reason begin_connection(frame_t *frame, struct job *job)
 	}
 	reason = open_connection(service);
 	if (reason == GO_ON)
-		take_opened(job);
+		load_new_entry(job);
 	return reason;
 }
 
 /* Returns GO_ON for a packet of an existing connection, unless a firewall recheck is due. */
-INLINE enum reason review(frame_t *frame, struct job *job)
+INLINE enum reason recheck_firewall(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
 
-	if (!job->entry || !is_due(job->settings, p, job->entry))
+	if (!job->entry || !is_recheck_due(job->settings, p, job->entry))
 		return GO_ON;
 #ifdef RELEVO_XDP
 	return PASS_SLOW;
 #else
-	if (frame->ifindex == LOOPBACK || !is_for_here(frame, p)) {
-		clear_doubt(job->settings, p, job->entry);
+	if (frame->ifindex == LOOPBACK || !is_local_destination(frame, p)) {
+		finish_recheck(job->settings, p, job->entry);
 		return GO_ON;
 	}
 	job->entry->flags |= CONNECTION_DOUBTED;
-	return ask_filters(frame, p, COPY);
+	return pass_to_firewall(frame, p, COPY);
 #endif
 }
 
@@ -637,7 +638,7 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 			return balance_error(frame, job);
 		if (!is_ours(job->settings, p))
 			return PASS_NOT_OURS;
-		reason = follow_fragments(frame, job->settings, p);
+		reason = handle_fragment(frame, job->settings, p);
 		if (reason != GO_ON)
 			return reason;
 #endif
@@ -648,7 +649,7 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 		if (unlikely(opened))
 			reason = begin_connection(frame, job);
 		else if (likely(reason == GO_ON) && unlikely(p->flags & SETTING_FILTERS))
-			reason = review(frame, job);
+			reason = recheck_firewall(frame, job);
 		if (likely(reason == GO_ON)) {
 			reason = to_server(frame, job);
 #ifdef RELEVO_XDP
@@ -656,13 +657,13 @@ INLINE enum reason balance(frame_t *frame, struct job *job)
 				job->entry->packets = 0; /* TC sends and counts the packet */
 #endif
 			if (likely((reason == GO_ON || reason == PASS_LOCAL) && !opened && !job->draining))
-				advance(job->settings, p, job->place, job->entry, TO_SERVER);
+				advance(job->settings, p, job->slot_id, job->entry, TO_SERVER);
 			return reason;
 		}
 		if (reason != PASS_NOT_OURS)
 			return reason;
 	}
-	if (maybe_server(job->settings, &p->source) && take_server(job))
+	if (maybe_server(job->settings, &p->source) && load_server_entry(job))
 		return to_client(frame, job);
 	return PASS_NOT_OURS;
 }

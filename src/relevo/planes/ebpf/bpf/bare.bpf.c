@@ -24,50 +24,50 @@ INLINE int add_header(frame_t *frame, int signs)
 		return 0;
 	ethernet->h_proto = protocol;
 	ethernet->h_dest[0] = LOCAL_MAC;
-	return !signs || sign(frame, OUTSIDE);
+	return !signs || sign(frame, EXTERNAL);
 }
 
-INLINE int bring(frame_t *frame)
+INLINE int redirect_to_lo(frame_t *frame)
 {
 	return add_header(frame, 1) ? bpf_redirect(LOOPBACK, BPF_F_INGRESS) : TC_ACT_SHOT;
 }
 
 /* A packet's next step. The firewall must check it on this interface, because rules for this interface do not match on lo. */
-enum way { TO_STACK, TO_LO, TO_FILTERS };
+enum step { TO_STACK, TO_LO, TO_FIREWALL };
 
-INLINE enum way way_of_later(const struct packet *p)
+INLINE enum step next_step_fragment(const struct packet *p)
 {
 	struct fragment_ports *first;
 	struct fragment_key key;
 
-	describe_fragment(p, &key);
+	fill_fragment_key(p, &key);
 	first = find_first(p, &key);
 	return first && first->filtered ? TO_STACK : TO_LO;
 }
 
-INLINE enum way way_of_known(frame_t *frame, const struct settings *s, const struct packet *p, struct connection *e)
+INLINE enum step next_step_existing(frame_t *frame, const struct settings *s, const struct packet *p, struct connection *e)
 {
-	int reopens = p->tcp_flags & TCP_SYN && is_over(e);
+	int reopens = p->tcp_flags & TCP_SYN && is_closed(e);
 
-	if (!(p->flags & SETTING_FILTERS) || !(reopens || is_due(s, p, e)) || !is_for_here(frame, p))
+	if (!(p->flags & SETTING_FILTERS) || !(reopens || is_recheck_due(s, p, e)) || !is_local_destination(frame, p))
 		return TO_LO;
 	if (!reopens)
 		e->flags |= CONNECTION_DOUBTED;
-	return TO_FILTERS;
+	return TO_FIREWALL;
 }
 
-INLINE enum way way_of_new(frame_t *frame, const struct packet *p)
+INLINE enum step next_step_new(frame_t *frame, const struct packet *p)
 {
 	struct service *service = service_at(find_service());
 
 	if (service)
-		return p->flags & SETTING_FILTERS && may_open(p, service) == GO_ON && is_for_here(frame, p) ? TO_FILTERS : TO_LO;
-	if (p->flags & SETTING_LATE_MARKS && (p->protocol == IPPROTO_UDP || p->tcp_flags & TCP_SYN) && is_for_here(frame, p))
-		return TO_FILTERS;
+		return p->flags & SETTING_FILTERS && may_open(p, service) == GO_ON && is_local_destination(frame, p) ? TO_FIREWALL : TO_LO;
+	if (p->flags & SETTING_LATE_MARKS && (p->protocol == IPPROTO_UDP || p->tcp_flags & TCP_SYN) && is_local_destination(frame, p))
+		return TO_FIREWALL;
 	return p->fragment || (p->tcp_flags & TCP_RST && p->flags & SETTING_LATE_MARKS && has_pass()) ? TO_LO : TO_STACK;
 }
 
-INLINE enum way way_of(frame_t *frame, const struct settings *s, const struct packet *p)
+INLINE enum step next_step(frame_t *frame, const struct settings *s, const struct packet *p)
 {
 	int to_virtual = maybe_virtual(s, &p->destination), from_server = maybe_server(s, &p->source);
 	struct connection *e;
@@ -77,35 +77,35 @@ INLINE enum way way_of(frame_t *frame, const struct settings *s, const struct pa
 	if (p->quoted)
 		return TO_LO;
 	if (p->fragment == LATER_FRAGMENT)
-		return way_of_later(p);
-	e = to_virtual ? at_place(find_forward(s, p, 0)) : 0;
+		return next_step_fragment(p);
+	e = to_virtual ? entry_at(find_forward(s, p, 0)) : 0;
 	if (e)
-		return way_of_known(frame, s, p, e);
+		return next_step_existing(frame, s, p, e);
 	if (from_server && (find_reverse(s, p, 0) != NOWHERE || find_translation(p) != NOWHERE))
 		return TO_LO;
 	if (to_virtual)
-		return way_of_new(frame, p);
+		return next_step_new(frame, p);
 	return p->fragment ? TO_LO : TO_STACK; /* later fragments wait on lo for the first one */
 }
 
 SEC("tc")
 int relevo_bare(struct __sk_buff *frame)
 {
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
-	enum way way;
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
+	enum step step;
 
 	if (!s || !p || parse(frame, s, p) != GO_ON)
 		return TC_ACT_UNSPEC;
 	p->mark = s->flags & SETTING_MARKS ? frame->mark : 0;
-	way = way_of(frame, s, p);
-	if (way != TO_FILTERS)
-		return way == TO_LO ? bring(frame) : TC_ACT_UNSPEC;
+	step = next_step(frame, s, p);
+	if (step != TO_FIREWALL)
+		return step == TO_LO ? redirect_to_lo(frame) : TC_ACT_UNSPEC;
 	/* The header can stay on the packet that goes to the firewall, because the stack starts parsing after it. */
 	if (!add_header(frame, 0))
 		return TC_ACT_SHOT;
-	count(ask_filters(frame, p, UNSEEN_COPY));
+	count(pass_to_firewall(frame, p, UNCHECKED_COPY));
 	return TC_ACT_UNSPEC;
 }
 
-char terms[] SEC("license") = "Dual BSD/GPL";
+char license_string[] SEC("license") = "Dual BSD/GPL";

@@ -62,7 +62,7 @@ INLINE __u8 tag_of(__u64 hash)
 }
 
 /* Timeouts can be weeks long, so this is a signed comparison. The sweep keeps expired times from wrapping around. */
-INLINE int has_run_out(const struct connection *e, __u32 now)
+INLINE int is_timed_out(const struct connection *e, __u32 now)
 {
 	return (__s32)(e->expires - now) <= 0;
 }
@@ -70,7 +70,7 @@ INLINE int has_run_out(const struct connection *e, __u32 now)
 /* A template does not expire while it controls connections. */
 INLINE int is_expired(const struct connection *e, __u32 now)
 {
-	return has_run_out(e, now) && !((e->flags & CONNECTION_TEMPLATE) && e->master);
+	return is_timed_out(e, now) && !((e->flags & CONNECTION_TEMPLATE) && e->master);
 }
 
 INLINE int matches_forward(const struct connection *e, const struct packet *p)
@@ -168,7 +168,7 @@ INLINE __u32 find_reverse(const struct settings *s, const struct packet *p, stru
 }
 
 /* The entry in slot `number`, or null; also for NOWHERE, which is in no bucket. */
-INLINE struct connection *at_place(__u32 number)
+INLINE struct connection *entry_at(__u32 number)
 {
 	__u32 bucket = number / BUCKET_SLOTS, slot = number % BUCKET_SLOTS;
 	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
@@ -181,7 +181,7 @@ INLINE struct connection *at_place(__u32 number)
 /* The template of `c` in slot `master` - 1, or null. Another entry may have reused that slot. */
 INLINE struct connection *template_of(const struct connection *c, __u32 master)
 {
-	struct connection *t = master ? at_place(master - 1) : 0;
+	struct connection *t = master ? entry_at(master - 1) : 0;
 
 	if (!t || !(t->flags & CONNECTION_TEMPLATE) || !t->master || t->server != c->server || t->generation != c->generation)
 		return 0;
@@ -209,7 +209,7 @@ INLINE __u32 find_translation(const struct packet *p)
 {
 	struct translation_key key;
 	struct connection *e;
-	__u32 *place;
+	__u32 *slot_id;
 
 	__builtin_memset(&key, 0, sizeof(key));
 	key.remote = p->source;
@@ -217,61 +217,61 @@ INLINE __u32 find_translation(const struct packet *p)
 	key.remote_port = p->source_port;
 	key.local_port = p->destination_port;
 	key.protocol = p->protocol;
-	place = bpf_map_lookup_elem(&translations, &key);
-	e = place ? at_place(*place) : 0;
+	slot_id = bpf_map_lookup_elem(&translations, &key);
+	e = slot_id ? entry_at(*slot_id) : 0;
 	if (!e || e->local_port != p->destination_port || !(e->flags & CONNECTION_FULLNAT) || e->protocol != p->protocol || is_expired(e, p->now))
 		return NOWHERE;
-	return *place;
+	return *slot_id;
 }
 
 /*
- * Updates the counters, reserved ports and template after an entry was deleted. The scratch's `former` is a copy of the entry,
+ * Updates the counters, reserved ports and template after an entry was deleted. The scratch's `previous` is a copy of the entry,
  * and `number` is its slot.
  */
 GLOBAL int on_delete(__u32 number, __u32 which)
 {
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(which);
-	struct connection *former, *template;
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(which);
+	struct connection *previous, *template;
 	struct server *server;
 	__u32 key, first;
 
 	if (!settings || !work)
 		return 0;
-	former = &work->former;
-	first = first_choice(settings, entry_hash(settings, former));
+	previous = &work->previous;
+	first = first_choice(settings, entry_hash(settings, previous));
 	if (first != number / BUCKET_SLOTS) {
 		struct bucket *b = bpf_map_lookup_elem(&buckets, &first);
 
 		if (b)
 			ADD(b->spilled, -1);
 	}
-	key = former->server;
+	key = previous->server;
 	server = bpf_map_lookup_elem(&servers, &key);
 	if (server) {
-		if (counts_for(server, former->generation))
-			count_out(server, former->flags);
-		if (former->flags & CONNECTION_FULLNAT) {
-			translation_of(former, server, &work->translation);
+		if (counts_generation(server, previous->generation))
+			count_removed(server, previous->flags);
+		if (previous->flags & CONNECTION_FULLNAT) {
+			translation_of(previous, server, &work->translation);
 			bpf_map_delete_elem(&translations, &work->translation);
 		}
 	}
-	if (former->flags & CONNECTION_TEMPLATE)
+	if (previous->flags & CONNECTION_TEMPLATE)
 		return 0;
-	template = template_of(former, former->master);
+	template = template_of(previous, previous->master);
 	if (template)
 		ADD(template->master, -1);
 	return 0;
 }
 
 /*
- * Writes `work->fresh` into a slot of a bucket, whose lock the caller holds. Copies the replaced entry to `work->former`; its
+ * Writes `work->fresh` into a slot of a bucket, whose lock the caller holds. Copies the replaced entry to `work->previous`; its
  * server is 0 when there was none.
  */
 INLINE void put(struct bucket *b, int slot, struct scratch *work, __u8 tag)
 {
 	if (b->tag[slot])
-		work->former = b->slot[slot];
+		work->previous = b->slot[slot];
 	b->tag[slot] = 0; /* readers never see a mix of both entries */
 	barrier();
 	b->slot[slot] = work->fresh;
@@ -288,7 +288,7 @@ INLINE int claim(struct bucket *b, struct scratch *work, __u8 tag, __u32 now)
 	enum vacancy best = TAKEN;
 	int i, slot = BUCKET_SLOTS;
 
-	work->former.server = 0;
+	work->previous.server = 0;
 	bpf_spin_lock(&b->lock);
 	for (i = 0; i < BUCKET_SLOTS; i++) {
 		struct connection *e = &b->slot[i];
@@ -317,22 +317,22 @@ INLINE __u32 idle(const struct settings *s, const struct connection *e, __u32 no
 	return jiffies > 0 ? jiffies : 0;
 }
 
-#define ANSWER_LIFE 10  /* seconds within which a UDP reply is expected */
-#define STREAM_LIFE 120 /* idle seconds that a UDP flow always survives (RFC 4787 REQ-5) */
+#define UDP_REPLY_TIMEOUT 10   /* seconds within which a UDP reply is expected */
+#define UDP_STREAM_TIMEOUT 120 /* idle seconds that a UDP flow always survives (RFC 4787 REQ-5) */
 
 INLINE int is_recent(const struct settings *s, const struct connection *e, __u32 now)
 {
-	return idle(s, e, now) <= ANSWER_LIFE * s->hz;
+	return idle(s, e, now) <= UDP_REPLY_TIMEOUT * s->hz;
 }
 
 /* Whether the entry has been idle for a second. */
-INLINE int has_rested(const struct settings *s, const struct connection *e, __u32 now)
+INLINE int is_idle(const struct settings *s, const struct connection *e, __u32 now)
 {
 	return idle(s, e, now) >= s->hz;
 }
 
 /* Whether both ends have closed the connection: the entry only remains for stray segments. */
-INLINE int is_over(const struct connection *e)
+INLINE int is_closed(const struct connection *e)
 {
 	return (e->state == STATE_TIME_WAIT || e->state == STATE_CLOSE) && !(e->flags & CONNECTION_TEMPLATE);
 }
@@ -340,116 +340,116 @@ INLINE int is_over(const struct connection *e)
 #define DNS be16(53)
 
 /* Whether a UDP flow has had at most two datagrams each way. Resolvers send A and AAAA queries from one port. */
-INLINE int is_brief(const struct connection *e)
+INLINE int is_brief_flow(const struct connection *e)
 {
 	return e->state == STATE_UDP && e->packets <= 2 && !(e->flags & (CONNECTION_STREAM | CONNECTION_FOREIGN | CONNECTION_TEMPLATE));
 }
 
 /* Whether this is a short UDP flow (request and reply). All DNS flows qualify, because a busy resolver reuses its ports. */
-INLINE int is_question(const struct connection *e)
+INLINE int is_short_flow(const struct connection *e)
 {
-	return is_brief(e) || (e->state == STATE_UDP && e->virtual_port == DNS && !(e->flags & CONNECTION_TEMPLATE));
+	return is_brief_flow(e) || (e->state == STATE_UDP && e->virtual_port == DNS && !(e->flags & CONNECTION_TEMPLATE));
 }
 
 /* Whether a short UDP flow no longer needs its entry, because the reply has passed or bypasses this node. */
 INLINE int is_answered(const struct connection *e)
 {
-	return is_question(e) && e->flags & (CONNECTION_ASSURED | CONNECTION_NO_OUTPUT);
+	return is_short_flow(e) && e->flags & (CONNECTION_ASSURED | CONNECTION_NO_OUTPUT);
 }
 
 /*
- * Eviction classes for a full bucket; the highest value is evicted first. A closed connection becomes OVER after one second, when
+ * Eviction classes for a full bucket; the highest value is evicted first. A closed connection becomes CLOSED after one second, when
  * Linux itself reuses ports (net.ipv4.tcp_tw_reuse). A short UDP flow is treated as a handshake, and as closed once it is
  * answered. UNUSED_IMPORT is a synced entry that no packet has used on this node. Any host that can send sync messages can create
  * unlimited numbers of those, so they are evicted before connections that have just opened or closed.
  */
-enum yielding { STAYS, SILENT_STREAM, IN_HANDSHAKE, JUST_OVER, UNUSED_IMPORT, HALF_OPEN, OVER, VACANT };
+enum eviction_class { NOT_EVICTABLE, IDLE_STREAM, IN_HANDSHAKE, JUST_CLOSED, UNUSED_IMPORT, HALF_OPEN, CLOSED, VACANT };
 
-INLINE enum yielding yielding_of(const struct settings *s, const struct connection *e, __u32 now)
+INLINE enum eviction_class eviction_class_of(const struct settings *s, const struct connection *e, __u32 now)
 {
 	if (e->flags & CONNECTION_FOREIGN && (e->flags & CONNECTION_TEMPLATE ? !e->master : e->packets <= s->sync_threshold))
 		return UNUSED_IMPORT;
 	if (e->flags & CONNECTION_TEMPLATE)
-		return STAYS;
-	if (is_over(e) || is_answered(e))
-		return has_rested(s, e, now) ? OVER : JUST_OVER;
-	if (e->state == STATE_SYN_RECV || is_question(e))
-		return has_rested(s, e, now) ? HALF_OPEN : IN_HANDSHAKE;
-	return e->state == STATE_UDP && idle(s, e, now) > STREAM_LIFE * s->hz ? SILENT_STREAM : STAYS;
+		return NOT_EVICTABLE;
+	if (is_closed(e) || is_answered(e))
+		return is_idle(s, e, now) ? CLOSED : JUST_CLOSED;
+	if (e->state == STATE_SYN_RECV || is_short_flow(e))
+		return is_idle(s, e, now) ? HALF_OPEN : IN_HANDSHAKE;
+	return e->state == STATE_UDP && idle(s, e, now) > UDP_STREAM_TIMEOUT * s->hz ? IDLE_STREAM : NOT_EVICTABLE;
 }
 
 #define IDLE_BITS 24
 
-/* The eviction rank of the entry in slot `place`: by its enum yielding, then by its idle time. 0 means never evict. */
-GLOBAL __u32 rank_of(__u32 place, __u32 now)
+/* The eviction rank of the entry in slot `slot_id`: by its enum eviction_class, then by its idle time. 0 means never evict. */
+GLOBAL __u32 eviction_rank(__u32 slot_id, __u32 now)
 {
-	const struct settings *s = the_settings();
-	const struct connection *e = at_place(place);
-	__u32 yielding, jiffies;
+	const struct settings *s = get_settings();
+	const struct connection *e = entry_at(slot_id);
+	__u32 eviction_class, jiffies;
 
 	if (!s || !e)
 		return 0;
-	yielding = yielding_of(s, e, now);
+	eviction_class = eviction_class_of(s, e, now);
 	jiffies = idle(s, e, now);
-	return yielding == STAYS ? 0 : yielding << IDLE_BITS | (jiffies >> IDLE_BITS ? (1 << IDLE_BITS) - 1 : jiffies);
+	return eviction_class == NOT_EVICTABLE ? 0 : eviction_class << IDLE_BITS | (jiffies >> IDLE_BITS ? (1 << IDLE_BITS) - 1 : jiffies);
 }
 
 /* Returns the highest eviction rank in a bucket << 32 | the slot that has it. */
-INLINE __u64 weakest_in(__u32 bucket, __u32 now)
+INLINE __u64 best_victim(__u32 bucket, __u32 now)
 {
-	__u64 weakest = 0;
+	__u64 victim = 0;
 	__u32 slot;
 
 #pragma nounroll /* otherwise every rank is kept on the stack */
 	for (slot = 0; slot < BUCKET_SLOTS; slot++) {
-		__u32 place = bucket * BUCKET_SLOTS + slot;
-		__u64 candidate = (__u64)rank_of(place, now) << 32 | place;
+		__u32 slot_id = bucket * BUCKET_SLOTS + slot;
+		__u64 candidate = (__u64)eviction_rank(slot_id, now) << 32 | slot_id;
 
-		if (candidate > weakest)
-			weakest = candidate;
+		if (candidate > victim)
+			victim = candidate;
 	}
-	return weakest;
+	return victim;
 }
 
 /* Replaces the highest-ranked entry of two full buckets with the scratch's `fresh`. Returns its slot, or NOWHERE. */
 GLOBAL __u32 evict(__u64 hash, __u32 now, __u32 which)
 {
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(which);
-	__u32 place, bucket, slot, expires;
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(which);
+	__u32 slot_id, bucket, slot, expires;
 	__u64 first, second;
 	struct bucket *b;
 
 	if (!settings || !work)
 		return NOWHERE;
-	first = weakest_in(first_choice(settings, hash), now);
-	second = weakest_in(second_choice(settings, hash), now);
-	place = first > second ? first : second;
-	bucket = place / BUCKET_SLOTS;
-	slot = place % BUCKET_SLOTS;
+	first = best_victim(first_choice(settings, hash), now);
+	second = best_victim(second_choice(settings, hash), now);
+	slot_id = first > second ? first : second;
+	bucket = slot_id / BUCKET_SLOTS;
+	slot = slot_id % BUCKET_SLOTS;
 	b = bpf_map_lookup_elem(&buckets, &bucket);
 	if (!b)
 		return NOWHERE;
 	expires = b->slot[slot].expires;
-	if (!rank_of(place, now))
+	if (!eviction_rank(slot_id, now))
 		return NOWHERE;
-	work->former.server = 0;
+	work->previous.server = 0;
 	bpf_spin_lock(&b->lock);
 	if (b->slot[slot].expires == expires) /* otherwise another CPU has just used or replaced it */
 		put(b, slot, work, tag_of(hash));
 	else
-		place = NOWHERE;
+		slot_id = NOWHERE;
 	bpf_spin_unlock(&b->lock);
-	if (place != NOWHERE)
+	if (slot_id != NOWHERE)
 		count(COUNT_EVICTED);
-	return place;
+	return slot_id;
 }
 
 /* Adds the scratch's `fresh` to the table and counts it at its server. Returns its slot, or NOWHERE when both buckets are full. */
 GLOBAL __u32 insert(__u32 now, __u32 which)
 {
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(which);
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(which);
 	struct bucket *first, *b;
 	struct server *server;
 	__u32 bucket, number;
@@ -483,12 +483,12 @@ GLOBAL __u32 insert(__u32 now, __u32 which)
 		if (number == NOWHERE)
 			return NOWHERE;
 	}
-	if (work->former.server)
+	if (work->previous.server)
 		on_delete(number, which);
 	bucket = work->fresh.server;
 	server = bpf_map_lookup_elem(&servers, &bucket);
 	if (server)
-		count_in(server, work->fresh.flags);
+		count_added(server, work->fresh.flags);
 	return number;
 }
 
@@ -497,19 +497,19 @@ GLOBAL int delete(__u32 number, __u32 client_port, __u32 which)
 {
 	__u32 bucket = number / BUCKET_SLOTS, slot = number % BUCKET_SLOTS;
 	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
-	struct scratch *work = the_scratch(which);
-	int mine = 0;
+	struct scratch *work = get_scratch(which);
+	int deleted = 0;
 
 	if (!b || !work)
 		return 0;
 	bpf_spin_lock(&b->lock);
 	if (b->tag[slot] && b->slot[slot].client_port == client_port) {
-		work->former = b->slot[slot];
+		work->previous = b->slot[slot];
 		b->tag[slot] = 0;
-		mine = 1;
+		deleted = 1;
 	}
 	bpf_spin_unlock(&b->lock);
-	if (mine)
+	if (deleted)
 		on_delete(number, which);
-	return mine;
+	return deleted;
 }

@@ -29,7 +29,7 @@ INLINE enum reason may_open(const struct packet *p, const struct service *servic
 }
 
 /* Fills in the key of the template of `p`'s client. */
-INLINE void describe_template(const struct packet *p, const struct service *service, struct connection *t)
+INLINE void fill_template(const struct packet *p, const struct service *service, struct connection *t)
 {
 	__builtin_memset(t, 0, sizeof(*t));
 	t->client.half[0] = p->source.half[0] & service->mask.half[0];
@@ -55,29 +55,29 @@ INLINE int usable(const struct packet *p, const struct connection *t, const stru
 GLOBAL __u32 lookup_template(__u32 service_number)
 {
 	struct service *service = service_at(service_number);
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(0);
-	struct packet *p = the_packet();
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
 	struct connection *t;
-	__u32 number, place;
+	__u32 number, slot_id;
 	struct server *s;
 
 	if (!service || !settings || !work || !p)
 		return 0;
-	describe_template(p, service, &work->template);
-	place = find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE, 0);
-	t = at_place(place);
+	fill_template(p, service, &work->template);
+	slot_id = find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE, 0);
+	t = entry_at(slot_id);
 	if (!t)
 		return 0;
 	number = t->server;
 	s = bpf_map_lookup_elem(&servers, &number);
 	if (!s || !usable(p, t, s)) {
-		delete(place, 0, 0);
+		delete(slot_id, 0, 0);
 		return 0;
 	}
 	t->expires = p->now + service->persistence;
 	ADD(t->master, 1);
-	work->fresh.master = place + 1;
+	work->fresh.master = slot_id + 1;
 	return number;
 }
 
@@ -86,12 +86,12 @@ GLOBAL __u32 insert_template(__u32 service_number, __u32 server_number)
 {
 	struct service *service = service_at(service_number);
 	struct server *s = bpf_map_lookup_elem(&servers, &server_number);
-	struct scratch *work = the_scratch(0);
-	struct packet *p = the_packet();
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
 
 	if (!service || !s || !work || !p)
 		return NOWHERE;
-	describe_template(p, service, &work->fresh);
+	fill_template(p, service, &work->fresh);
 	work->fresh.server = server_number;
 	work->fresh.generation = s->generation;
 	work->fresh.expires = p->now + service->persistence;
@@ -100,20 +100,21 @@ GLOBAL __u32 insert_template(__u32 service_number, __u32 server_number)
 }
 
 /*
- * Whether the packet retries the SYN of the just-deleted entry `former`, for which the client sent only that SYN and a reset.
+ * Whether the packet retries the SYN of the just-deleted entry `previous`, for which the client sent only that SYN and a reset.
  * This happens when the server still has an earlier connection from the local port in TIME_WAIT, and acknowledges that one (RFC
  * 9293 §3.5.1). The reset has ended the earlier connection, so the same port and server are now certain to work.
  */
-INLINE int repeats(const struct packet *p, const struct connection *former)
+INLINE int is_syn_retry(const struct packet *p, const struct connection *previous)
 {
-	return former->flags & CONNECTION_FULLNAT && former->state == STATE_CLOSE && former->packets == 2 && matches_forward(former, p);
+	return previous->flags & CONNECTION_FULLNAT && previous->state == STATE_CLOSE && previous->packets == 2 &&
+	       matches_forward(previous, p);
 }
 
 /* Sets the local address (upper half of `choice`) and port (lower half) in the scratch's `fresh` and `translation`. */
-GLOBAL int name_port(__u32 choice)
+GLOBAL int assign_port(__u32 choice)
 {
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(0);
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(0);
 	struct server *s = work ? bpf_map_lookup_elem(&servers, &work->fresh.server) : 0;
 
 	if (!s || !settings || !settings->local_port_count)
@@ -128,62 +129,62 @@ GLOBAL int name_port(__u32 choice)
 }
 
 /*
- * The eviction rank of the connection that uses a port, as in `rank_of`; its slot is stored in the scratch. TCP keeps its port
+ * The eviction rank of the connection that uses a port, as in `eviction_rank`; its slot is stored in the scratch. TCP keeps its port
  * until one second after it has closed. A short UDP flow keeps it for one second or until it is answered, because the reply would
  * otherwise go to another client.
  */
-GLOBAL __u32 rank_of_port(__u32 choice)
+GLOBAL __u32 port_eviction_rank(__u32 choice)
 {
-	struct scratch *work = the_scratch(0);
-	struct packet *p = the_packet();
-	__u32 *place, rank;
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
+	__u32 *slot_id, rank;
 
-	if (!work || !p || !name_port(choice))
+	if (!work || !p || !assign_port(choice))
 		return 0;
-	place = bpf_map_lookup_elem(&translations, &work->translation);
-	if (!place)
+	slot_id = bpf_map_lookup_elem(&translations, &work->translation);
+	if (!slot_id)
 		return VACANT << IDLE_BITS;
-	work->place = *place;
-	rank = rank_of(work->place, p->now);
-	return (p->protocol == IPPROTO_TCP ? rank >> IDLE_BITS == OVER : rank >> IDLE_BITS != IN_HANDSHAKE) ? rank : 0;
+	work->slot_id = *slot_id;
+	rank = eviction_rank(work->slot_id, p->now);
+	return (p->protocol == IPPROTO_TCP ? rank >> IDLE_BITS == CLOSED : rank >> IDLE_BITS != IN_HANDSHAKE) ? rank : 0;
 }
 
-enum taking { REFUSED, RESERVED, MAP_FULL };
+enum reservation { REFUSED, RESERVED, MAP_FULL };
 #define E2BIG 7
 
-/* Reserves a port for the scratch's `fresh`, and deletes any connection that is evicted from it. Returns an enum taking. */
-GLOBAL int take_port(__u32 choice)
+/* Reserves a port for the scratch's `fresh`, and deletes any connection that is evicted from it. Returns an enum reservation. */
+GLOBAL int try_reserve_port(__u32 choice)
 {
-	struct scratch *work = the_scratch(0);
-	__u32 rank = rank_of_port(choice), nowhere = NOWHERE;
+	struct scratch *work = get_scratch(0);
+	__u32 rank = port_eviction_rank(choice), nowhere = NOWHERE;
 	struct connection *e;
 	int error;
 
 	if (!work || !rank)
 		return REFUSED;
 	if (rank != VACANT << IDLE_BITS) {
-		e = at_place(work->place);
-		if (!e || !delete(work->place, e->client_port, 0) || !name_port(choice)) /* `delete` overwrites `translation` */
+		e = entry_at(work->slot_id);
+		if (!e || !delete(work->slot_id, e->client_port, 0) || !assign_port(choice)) /* `delete` overwrites `translation` */
 			return REFUSED;
 	}
 	error = bpf_map_update_elem(&translations, &work->translation, &nowhere, BPF_NOEXIST);
 	return !error ? RESERVED : error == -E2BIG ? MAP_FULL : REFUSED;
 }
 
-#define ROOM_TRIES 16 /* random buckets */
+#define EVICTION_TRIES 16 /* random buckets */
 
 /* Deletes a closed FULLNAT connection. `translations` fills up long before the table, which has twice its capacity. */
 GLOBAL int free_translation(__u32 now)
 {
-	struct settings *settings = the_settings();
+	struct settings *settings = get_settings();
 	int i;
 
-	for (i = 0; settings && i < ROOM_TRIES; i++) {
-		__u64 weakest = weakest_in(first_choice(settings, bpf_get_prandom_u32()), now);
-		struct connection *e = at_place(weakest);
+	for (i = 0; settings && i < EVICTION_TRIES; i++) {
+		__u64 victim = best_victim(first_choice(settings, bpf_get_prandom_u32()), now);
+		struct connection *e = entry_at(victim);
 
-		if (e && e->flags & CONNECTION_FULLNAT && weakest >> 32 >= JUST_OVER << IDLE_BITS)
-			return delete(weakest, e->client_port, 0);
+		if (e && e->flags & CONNECTION_FULLNAT && victim >> 32 >= JUST_CLOSED << IDLE_BITS)
+			return delete(victim, e->client_port, 0);
 	}
 	return 0;
 }
@@ -201,7 +202,7 @@ GLOBAL __u32 choose_port(void)
 
 	for (i = 0; i < PORT_TRIES && best >> 32 != VACANT << IDLE_BITS; i++) {
 		__u32 choice = bpf_get_prandom_u32();
-		__u64 candidate = (__u64)rank_of_port(choice) << 32 | choice;
+		__u64 candidate = (__u64)port_eviction_rank(choice) << 32 | choice;
 
 		if (candidate > best)
 			best = candidate;
@@ -213,44 +214,45 @@ GLOBAL __u32 choose_port(void)
  * Reserves a source port towards the server for the scratch's `fresh`, on one of the server's SNAT addresses or, with
  * CONNECTION_OWN_ADDRESS, on the client's address. Returns 0 if no port is free.
  */
-INLINE int reserve_port(const struct settings *settings, const struct packet *p, const struct server *s, const struct connection *former)
+INLINE int reserve_port(const struct settings *settings, const struct packet *p, const struct server *s, const struct connection *previous)
 {
-	int taking;
+	int reservation;
 
-	if (repeats(p, former))
-		taking = take_port((former->snat_address - s->snat_first) << 16 | (__u16)(be16(former->local_port) - settings->local_port_first));
+	if (is_syn_retry(p, previous))
+		reservation = try_reserve_port((previous->snat_address - s->snat_first) << 16 |
+					       (__u16)(be16(previous->local_port) - settings->local_port_first));
 	else
-		taking = take_port(choose_port());
-	if (taking == MAP_FULL)
+		reservation = try_reserve_port(choose_port());
+	if (reservation == MAP_FULL)
 		free_translation(p->now);
-	return taking == RESERVED || take_port(choose_port()) == RESERVED; /* another CPU may have chosen the same port */
+	return reservation == RESERVED || try_reserve_port(choose_port()) == RESERVED; /* another CPU may have chosen the same port */
 }
 
 /*
  * Whether the scratch's `fresh` would collide with another connection at its server. This happens if the client uses one source
  * port for two VIPs or ports that share a server. The server's replies would then be ambiguous.
  */
-GLOBAL int has_double(__u32 server_number)
+GLOBAL int has_collision(__u32 server_number)
 {
 	struct server *s = bpf_map_lookup_elem(&servers, &server_number);
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(0);
-	struct packet *p = the_packet();
-	struct packet answer = {};
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
+	struct packet response = {};
 
 	if (!s || !settings || !work || !p)
 		return 0;
-	answer.source = s->address;
-	answer.source_port = server_port(&work->fresh, s);
-	answer.destination = work->fresh.client;
-	answer.destination_port = work->fresh.client_port;
-	answer.protocol = work->fresh.protocol;
-	answer.now = p->now;
-	return find_reverse(settings, &answer, 0) != NOWHERE || find_translation(&answer) != NOWHERE;
+	response.source = s->address;
+	response.source_port = server_port(&work->fresh, s);
+	response.destination = work->fresh.client;
+	response.destination_port = work->fresh.client_port;
+	response.protocol = work->fresh.protocol;
+	response.now = p->now;
+	return find_reverse(settings, &response, 0) != NOWHERE || find_translation(&response) != NOWHERE;
 }
 
 /* Fills in the connection of `p` to server `number`. */
-INLINE void describe(const struct settings *settings, const struct packet *p, const struct service *service, struct connection *c,
+INLINE void fill_connection(const struct settings *settings, const struct packet *p, const struct service *service, struct connection *c,
 		     __u32 number, const struct server *s)
 {
 	__builtin_memset(c, 0, sizeof(*c));
@@ -263,11 +265,11 @@ INLINE void describe(const struct settings *settings, const struct packet *p, co
 	c->generation = s->generation;
 	c->packets = 1;
 	/* A local socket receives the client's packets untranslated, unless it uses the other IP version. */
-	if (s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN || (s->is_local && !crosses(p, &s->address)))
+	if (s->forwarding == FORWARDING_DR || s->forwarding == FORWARDING_TUN || (s->is_local && !needs_nat64(p, &s->address)))
 		c->flags |= CONNECTION_NO_OUTPUT;
 	else if (s->forwarding == FORWARDING_FULLNAT)
 		c->flags |= CONNECTION_FULLNAT;
-	if (p->origin == HERE)
+	if (p->origin == LOCAL_PROCESS)
 		c->flags |= CONNECTION_FROM_HERE;
 	if (service->flags & SERVICE_ANY_PORT || (service->port && service->port != p->destination_port))
 		c->flags |= CONNECTION_KEEP_PORT;
@@ -288,64 +290,64 @@ GLOBAL int insert_connection(__u32 service_number, __u32 server_number, __u32 ma
 {
 	struct server *s = bpf_map_lookup_elem(&servers, &server_number);
 	struct service *service = service_at(service_number);
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(0);
-	struct packet *p = the_packet();
-	__u32 place, fullnat;
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
+	__u32 slot_id, fullnat;
 
 	if (!s || !service || !settings || !work || !p)
 		return DROP_ORPHAN;
-	describe(settings, p, service, &work->fresh, server_number, s);
+	fill_connection(settings, p, service, &work->fresh, server_number, s);
 	work->fresh.master = master;
-	if (!(work->fresh.flags & (CONNECTION_NO_OUTPUT | CONNECTION_FULLNAT)) && has_double(server_number))
+	if (!(work->fresh.flags & (CONNECTION_NO_OUTPUT | CONNECTION_FULLNAT)) && has_collision(server_number))
 		work->fresh.flags |= CONNECTION_FULLNAT | CONNECTION_OWN_ADDRESS;
 	fullnat = work->fresh.flags & CONNECTION_FULLNAT;
-	if (fullnat && !reserve_port(settings, p, s, &work->former))
+	if (fullnat && !reserve_port(settings, p, s, &work->previous))
 		return DROP_NO_LOCAL_PORT;
-	place = insert(p->now, 0);
+	slot_id = insert(p->now, 0);
 	if (fullnat) {
 		translation_of(&work->fresh, s, &work->translation);
-		if (place == NOWHERE)
+		if (slot_id == NOWHERE)
 			bpf_map_delete_elem(&translations, &work->translation);
 		else
-			bpf_map_update_elem(&translations, &work->translation, &place, BPF_EXIST);
+			bpf_map_update_elem(&translations, &work->translation, &slot_id, BPF_EXIST);
 	}
-	if (place == NOWHERE)
+	if (slot_id == NOWHERE)
 		return DROP_TABLE_FULL;
-	work->place = place;
+	work->slot_id = slot_id;
 	count_connection(server_number);
 	if (unlikely(p->flags & SETTING_LIMITS) && is_answered(&work->fresh))
-		note_end(&work->fresh);
+		record_close(&work->fresh);
 	if (unlikely(p->flags & SETTING_SYNC))
-		maybe_sync(place, 0);
+		maybe_sync(slot_id, 0);
 	return GO_ON;
 }
 
 /* The server of the SYN that the packet retries, if it still accepts connections for the service; otherwise 0. */
-GLOBAL __u32 former_server(__u32 service_number)
+GLOBAL __u32 previous_server(__u32 service_number)
 {
-	struct scratch *work = the_scratch(0);
-	struct packet *p = the_packet();
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
 	struct server *s;
 
-	if (!work || !p || !repeats(p, &work->former))
+	if (!work || !p || !is_syn_retry(p, &work->previous))
 		return 0;
-	s = bpf_map_lookup_elem(&servers, &work->former.server);
-	if (!s || s->generation != work->former.generation || s->service != service_number || !s->weight || s->overloaded)
+	s = bpf_map_lookup_elem(&servers, &work->previous.server);
+	if (!s || s->generation != work->previous.generation || s->service != service_number || !s->weight || s->overloaded)
 		return 0;
-	return work->former.server;
+	return work->previous.server;
 }
 
 /* The server for a new connection: that of the client's template, else the scheduler's pick; 0 when there is none. */
 INLINE __u32 choose(const struct packet *p, struct service *service, __u32 service_number, struct scratch *work, __u32 *master)
 {
-	__u32 number = 0, place;
+	__u32 number = 0, slot_id;
 
 	if (service->persistence) {
 		number = lookup_template(service_number);
 		*master = work->fresh.master;
-	} else if (unlikely(work->former.state == STATE_CLOSE)) {
-		number = former_server(service_number);
+	} else if (unlikely(work->previous.state == STATE_CLOSE)) {
+		number = previous_server(service_number);
 	}
 	if (number)
 		return number;
@@ -358,20 +360,20 @@ INLINE __u32 choose(const struct packet *p, struct service *service, __u32 servi
 		return 0;
 	}
 	if (service->persistence) {
-		place = insert_template(service_number, number);
-		if (place == NOWHERE)
+		slot_id = insert_template(service_number, number);
+		if (slot_id == NOWHERE)
 			count(COUNT_TEMPLATE_FULL);
-		*master = place + 1; /* NOWHERE + 1 is 0: no template */
+		*master = slot_id + 1; /* NOWHERE + 1 is 0: no template */
 	}
 	return number;
 }
 
-/* Opens a connection for the packet. Its server and slot are left in the scratch's `fresh.server` and `place`. */
+/* Opens a connection for the packet. Its server and slot are left in the scratch's `fresh.server` and `slot_id`. */
 GLOBAL int open_connection(__u32 service_number)
 {
 	struct service *service = service_at(service_number);
-	struct scratch *work = the_scratch(0);
-	struct packet *p = the_packet();
+	struct scratch *work = get_scratch(0);
+	struct packet *p = get_packet();
 	__u32 master = 0, number, inserted;
 	enum reason reason;
 
@@ -384,7 +386,7 @@ GLOBAL int open_connection(__u32 service_number)
 	if (!number)
 		return service->flags & SERVICE_RESET && p->protocol == IPPROTO_TCP ? REFUSED_WITH_RESET : REFUSED_NO_DESTINATION;
 	work->fresh.server = number;
-	work->place = NOWHERE;
+	work->slot_id = NOWHERE;
 	if (service->flags & SERVICE_ONE_PACKET && p->protocol == IPPROTO_UDP) {
 		count_connection(number);
 		reason = GO_ON;
@@ -394,7 +396,7 @@ GLOBAL int open_connection(__u32 service_number)
 		inserted = reason == GO_ON;
 	}
 	if (!inserted && master) {
-		struct connection *t = at_place(master - 1);
+		struct connection *t = entry_at(master - 1);
 
 		if (t && t->master)
 			ADD(t->master, -1);

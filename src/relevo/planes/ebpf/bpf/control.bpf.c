@@ -16,28 +16,28 @@ struct sweep_request {
 	__u32 deleted;          /* entries deleted so far */
 };
 
-#define LONG_AGO (1U << 30) /* jiffies: half the age at which a past time would wrap into the future */
+#define MAX_AGE (1U << 30) /* jiffies: half the age at which a past time would wrap into the future */
 
 /* Whether the entry is a DNS query whose reply is no longer expected. Other protocols may resume after idle minutes. */
 INLINE int is_finished(const struct settings *s, const struct connection *e, __u32 now)
 {
-	return is_brief(e) && e->virtual_port == DNS && !is_recent(s, e, now);
+	return is_brief_flow(e) && e->virtual_port == DNS && !is_recent(s, e, now);
 }
 
-/* Deletes the entry in slot `place` if it has ended, otherwise counts it for the limits. Returns whether it was deleted. */
-GLOBAL __u32 sweep_entry(__u32 place, __u32 now)
+/* Deletes the entry in slot `slot_id` if it has ended, otherwise counts it for the limits. Returns whether it was deleted. */
+GLOBAL __u32 sweep_entry(__u32 slot_id, __u32 now)
 {
-	struct settings *settings = the_settings();
-	struct connection *e = at_place(place);
+	struct settings *settings = get_settings();
+	struct connection *e = entry_at(slot_id);
 
 	if (!e || !settings)
 		return 0;
 	if (is_expired(e, now) || is_finished(settings, e, now))
-		return delete(place, e->client_port, 1);
-	if (has_run_out(e, now - LONG_AGO) && has_run_out(e, now)) /* a template that a connection has held for weeks */
+		return delete(slot_id, e->client_port, 1);
+	if (is_timed_out(e, now - MAX_AGE) && is_timed_out(e, now)) /* a template that a connection has held for weeks */
 		e->expires = now;
 	if (unlikely(settings->flags & SETTING_LIMITS))
-		count_open(place, now);
+		count_open(slot_id, now);
 	return 0;
 }
 
@@ -103,7 +103,7 @@ int relevo_clock(struct __sk_buff *frame)
 struct delete_request {
 	__u8 ethernet[ETHERNET];
 	__be16 client_port;
-	__u32 place;
+	__u32 place;            /* the slot */
 	__u32 done;
 };
 
@@ -130,7 +130,7 @@ enum outcome { NO_ROOM, INSERTED, UPDATED, IGNORED };
 
 struct insert_item {
 	struct connection connection; /* `expires`: jiffies from now */
-	__u32 place;
+	__u32 place;                  /* the slot */
 	__u32 outcome;
 };
 
@@ -159,10 +159,10 @@ INLINE __u32 find_same(const struct settings *settings, struct scratch *work, __
 	return find_forward(settings, &p, 0);
 }
 
-/* Updates the entry in slot `place` from the scratch's `fresh`, which has the same server. */
-INLINE void update(__u32 place, const struct scratch *work)
+/* Updates the entry in slot `slot_id` from the scratch's `fresh`, which has the same server. */
+INLINE void update(__u32 slot_id, const struct scratch *work)
 {
-	__u32 bucket = place / BUCKET_SLOTS, slot = place % BUCKET_SLOTS, was, is, number;
+	__u32 bucket = slot_id / BUCKET_SLOTS, slot = slot_id % BUCKET_SLOTS, was, is, number;
 	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
 	const struct connection *fresh = &work->fresh;
 	struct connection *e;
@@ -182,8 +182,8 @@ INLINE void update(__u32 place, const struct scratch *work)
 	number = fresh->server;
 	s = bpf_map_lookup_elem(&servers, &number);
 	if (s && (was ^ is) & CONNECTION_ACTIVE) {
-		count_out(s, was);
-		count_in(s, is);
+		count_removed(s, was);
+		count_added(s, is);
 	}
 }
 
@@ -193,30 +193,30 @@ INLINE void update(__u32 place, const struct scratch *work)
  */
 GLOBAL int upsert(__u32 now)
 {
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(1);
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(1);
 	struct connection *e;
-	__u32 number, place;
+	__u32 number, slot_id;
 	struct server *s;
 
 	if (!settings || !work)
 		return NO_ROOM;
-	place = find_same(settings, work, now);
-	e = at_place(place);
+	slot_id = find_same(settings, work, now);
+	e = entry_at(slot_id);
 	if (e) {
-		work->place = place;
+		work->slot_id = slot_id;
 		number = e->server;
 		s = bpf_map_lookup_elem(&servers, &number);
 		if (number == work->fresh.server && e->generation == work->fresh.generation) {
-			update(place, work);
+			update(slot_id, work);
 			return UPDATED;
 		}
 		if (s && s->generation == e->generation && !(work->fresh.flags & (CONNECTION_ACTIVE | CONNECTION_TEMPLATE)))
 			return IGNORED;
-		delete(place, e->client_port, 1);
+		delete(slot_id, e->client_port, 1);
 	}
-	work->place = insert(now, 1);
-	return work->place == NOWHERE ? NO_ROOM : INSERTED;
+	work->slot_id = insert(now, 1);
+	return work->slot_id == NOWHERE ? NO_ROOM : INSERTED;
 }
 
 /* Inserts connections that no packet opened: those that a peer has synced. */
@@ -225,7 +225,7 @@ int relevo_insert(struct __sk_buff *frame)
 {
 	struct insert_request *request = frame_begin(frame);
 	__u32 i, at, count, now = (__u32)bpf_jiffies64(), result[2];
-	struct scratch *work = the_scratch(1);
+	struct scratch *work = get_scratch(1);
 
 	if ((void *)(request + 1) > frame_end(frame) || !work)
 		return TC_ACT_SHOT;
@@ -236,7 +236,7 @@ int relevo_insert(struct __sk_buff *frame)
 			return TC_ACT_SHOT;
 		work->fresh.expires += now;
 		result[1] = upsert(now);
-		result[0] = work->place;
+		result[0] = work->slot_id;
 		if (bpf_skb_store_bytes(frame, at + sizeof(struct connection), result, sizeof(result), 0))
 			return TC_ACT_SHOT;
 	}
@@ -276,8 +276,8 @@ INLINE int is_unsynced(const struct settings *s, const struct connection *e, __u
 /* Exports the entry in slot `number` unless it has expired or is not to be synced. Returns an enum export_result. */
 GLOBAL int export_unless_expired(__u32 number, __u32 now, __u32 which)
 {
-	const struct connection *e = at_place(number);
-	struct settings *settings = the_settings();
+	const struct connection *e = entry_at(number);
+	struct settings *settings = get_settings();
 
 	if (!e || !settings || is_expired(e, now) || e->flags & CONNECTION_FULLNAT)
 		return NOTHING_TO_EXPORT;
@@ -382,7 +382,7 @@ INLINE int has_server(const struct packet *p, const struct connection *e)
 GLOBAL __u32 next_pick(__u32 service_number)
 {
 	struct service *service = service_at(service_number);
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 	__u32 cursor, threshold, number;
 
 	if (!service || !p)
@@ -398,9 +398,9 @@ GLOBAL __u32 next_pick(__u32 service_number)
 /* Finds the packet's server like the packet path, but without side effects. The server is stored in the scratch. */
 GLOBAL int trace(__u32 service_number)
 {
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(1);
-	struct packet *p = the_packet();
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(1);
+	struct packet *p = get_packet();
 	struct service *service;
 	enum reason reason;
 	struct connection *e;
@@ -408,7 +408,7 @@ GLOBAL int trace(__u32 service_number)
 	if (!settings || !work || !p)
 		return TRACED_NO_SERVICE;
 	__builtin_memset(&work->fresh, 0, sizeof(work->fresh));
-	e = at_place(find_forward(settings, p, 0));
+	e = entry_at(find_forward(settings, p, 0));
 	if (e) {
 		if (!has_server(p, e)) {
 			if (p->flags & SETTING_KEEP_ORPHANS)
@@ -426,11 +426,11 @@ GLOBAL int trace(__u32 service_number)
 	if (reason != GO_ON)
 		return reason == PASS_CLOSED ? TRACED_ELSEWHERE : TRACED_NO_SERVICE;
 	if (service->persistence) {
-		describe_template(p, service, &work->template);
-		e = at_place(find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE, 0));
+		fill_template(p, service, &work->template);
+		e = entry_at(find(settings, p, &work->template, template_hash(settings, &work->template), TEMPLATE, 0));
 		if (e && has_server(p, e)) {
 			work->fresh.server = e->server;
-			work->fresh.expires = has_run_out(e, p->now) ? 0 : e->expires - p->now;
+			work->fresh.expires = is_timed_out(e, p->now) ? 0 : e->expires - p->now;
 			return TRACED_TEMPLATE;
 		}
 	}
@@ -446,9 +446,9 @@ SEC("tc")
 int relevo_trace(struct __sk_buff *frame)
 {
 	struct trace_request *request = frame_begin(frame);
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(1);
-	struct packet *p = the_packet();
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(1);
+	struct packet *p = get_packet();
 	__u32 service;
 	int traced;
 
@@ -477,4 +477,4 @@ int relevo_trace(struct __sk_buff *frame)
 	return TC_ACT_OK;
 }
 
-char terms[] SEC("license") = "Dual BSD/GPL";
+char license_string[] SEC("license") = "Dual BSD/GPL";

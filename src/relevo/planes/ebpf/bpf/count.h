@@ -62,14 +62,14 @@ INLINE void update_overload(struct server *s)
  * Whether the counters of `s` include the connections of `generation`. That is true for the server itself and for the free slot
  * that it left, so that the counters are correct if the server returns to its slot.
  */
-INLINE int counts_for(const struct server *s, __u32 generation)
+INLINE int counts_generation(const struct server *s, __u32 generation)
 {
 	return (s->generation & ~1U) == generation;
 }
 
 #define ADD(counter, number) __sync_fetch_and_add(&(counter), number)
 
-INLINE void count_in(struct server *s, int flags)
+INLINE void count_added(struct server *s, int flags)
 {
 	if (flags & CONNECTION_TEMPLATE) {
 		ADD(s->templates, 1);
@@ -82,7 +82,7 @@ INLINE void count_in(struct server *s, int flags)
 	update_overload(s);
 }
 
-INLINE void count_out(struct server *s, int flags)
+INLINE void count_removed(struct server *s, int flags)
 {
 	if (flags & CONNECTION_TEMPLATE) {
 		ADD(s->templates, -1);

@@ -26,18 +26,18 @@ INLINE __u32 tunnel_overhead(const struct server *s)
 INLINE int make_room(frame_t *frame, __u32 bytes, int outer_v4, int gue)
 {
 #ifdef RELEVO_XDP
-	struct ethhdr former;
+	struct ethhdr previous;
 	void *begin = frame_begin(frame);
 
 	if (begin + ETHERNET > frame_end(frame))
 		return 0;
-	__builtin_memcpy(&former, begin, sizeof(former));
+	__builtin_memcpy(&previous, begin, sizeof(previous));
 	if (bpf_xdp_adjust_head(frame, -(int)bytes))
 		return 0;
 	begin = frame_begin(frame);
 	if (begin + ETHERNET > frame_end(frame))
 		return 0;
-	__builtin_memcpy(begin, &former, sizeof(former));
+	__builtin_memcpy(begin, &previous, sizeof(previous));
 	return 1;
 #else
 	__u64 flags = outer_v4 ? BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 : BPF_F_ADJ_ROOM_ENCAP_L3_IPV6;

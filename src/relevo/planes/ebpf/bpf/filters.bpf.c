@@ -109,12 +109,12 @@ INLINE int is_unicast(const struct sk_buff *skb)
 /* The size of the largest fragment from which the kernel reassembled the packet, or 0. */
 INLINE __u16 largest_fragment(const struct sk_buff *skb, const struct packet *p)
 {
-	const char *notes = skb->cb;
+	const char *control_block = skb->cb;
 
 	if (p->family == 4)
-		return *(const __u16 *)(notes + FIELD_OFFSET(((struct inet_skb_parm *)0)->frag_max_size));
+		return *(const __u16 *)(control_block + FIELD_OFFSET(((struct inet_skb_parm *)0)->frag_max_size));
 	barrier(); /* a merged load for both cases would have an offset that the verifier cannot determine */
-	return *(const __u16 *)(notes + FIELD_OFFSET(((struct inet6_skb_parm *)0)->frag_max_size));
+	return *(const __u16 *)(control_block + FIELD_OFFSET(((struct inet6_skb_parm *)0)->frag_max_size));
 }
 
 #define CHUNK 256
@@ -143,17 +143,17 @@ NOINLINE void send_late(struct sk_buff *skb, const struct packet *p, enum origin
 	bpf_ringbuf_submit_dynptr(&record, 0); /* the verifier requires this even if the reservation failed */
 }
 
-NOINLINE void issue_pass(const struct packet *p, int personal)
+NOINLINE void issue_pass(const struct packet *p, int per_client)
 {
 	struct pass pass = {.mark = p->mark, .issued = p->now};
 	struct pass_key key;
 
-	describe_pass(p, &key, personal);
+	fill_pass_key(p, &key, per_client);
 	bpf_map_update_elem(&passes, &key, &pass, BPF_ANY);
 }
 
 /* Returns a packet from the stack to TC, by admitting its copy or through the ring. Returns true if it used the ring. */
-INLINE int take_back(struct sk_buff *skb, const struct packet *p, struct admission *admission)
+INLINE int return_to_tc(struct sk_buff *skb, const struct packet *p, struct admission *admission)
 {
 	if (admission && !admission->copy_dropped) {
 		admission->mark = p->mark;
@@ -162,12 +162,12 @@ INLINE int take_back(struct sk_buff *skb, const struct packet *p, struct admissi
 		return 0;
 	}
 	count(admission ? AGAIN_LATE : AGAIN_FROM_STACK);
-	send_late(skb, p, admission ? admission->origin : UNSEEN_COPY);
+	send_late(skb, p, admission ? admission->origin : UNCHECKED_COPY);
 	return 1;
 }
 
 /* Whether the connection's server is local, so that its packets belong in the stack. */
-INLINE int ends_here(const struct connection *e)
+INLINE int has_local_server(const struct connection *e)
 {
 	__u32 number = e->server;
 	struct server *s = bpf_map_lookup_elem(&servers, &number);
@@ -176,32 +176,32 @@ INLINE int ends_here(const struct connection *e)
 }
 
 /* Returns the netfilter verdict for a client's packet that has no connection. */
-INLINE int judge_first(struct sk_buff *skb, const struct packet *p, struct admission *admission)
+INLINE int first_packet_verdict(struct sk_buff *skb, const struct packet *p, struct admission *admission)
 {
 	struct service *service = service_at(service_of(p));
-	int single;
+	int one_packet;
 
 	if (!service || may_open(p, service) != GO_ON) {
 		if (admission)
 			admission->origin = FINISHED; /* host traffic that the firewall accepted: TC ignores the copy */
 		return NF_ACCEPT;
 	}
-	single = service->flags & SERVICE_ONE_PACKET && p->protocol == IPPROTO_UDP;
-	if (single && !(p->flags & SETTING_FILTERS))
+	one_packet = service->flags & SERVICE_ONE_PACKET && p->protocol == IPPROTO_UDP;
+	if (one_packet && !(p->flags & SETTING_FILTERS))
 		return NF_ACCEPT; /* TC has scheduled it to this node without creating an entry */
 	if (service->family && service->flags & SERVICE_SYN_PROOF)
 		issue_pass(p, 0);
-	if (take_back(skb, p, admission) && !single)
+	if (return_to_tc(skb, p, admission) && !one_packet)
 		issue_pass(p, 1);
 	return NF_DROP;
 }
 
-NOINLINE __u32 place_of_client(const struct settings *s, const struct packet *p)
+NOINLINE __u32 find_client_slot(const struct settings *s, const struct packet *p)
 {
 	return maybe_virtual(s, &p->destination) ? find_forward(s, p, 0) : NOWHERE;
 }
 
-NOINLINE int is_answer(const struct settings *s, const struct packet *p)
+NOINLINE int is_server_reply(const struct settings *s, const struct packet *p)
 {
 	return maybe_server(s, &p->source) && (find_reverse(s, p, 0) != NOWHERE || find_translation(p) != NOWHERE);
 }
@@ -211,7 +211,7 @@ int relevo_filters(struct bpf_nf_ctx *context)
 {
 	int is_input = context->state->hook == NF_INET_LOCAL_IN;
 	struct sk_buff *skb = context->skb;
-	struct settings *s = the_settings();
+	struct settings *s = get_settings();
 	struct admission *admission = 0;
 	__u32 ticket = skb->hash;
 	struct packet p = {};
@@ -228,19 +228,19 @@ int relevo_filters(struct bpf_nf_ctx *context)
 		return NF_ACCEPT; /* TC has already processed it */
 	if (!is_input && skb->skb_iif != context->state->in->ifindex)
 		return NF_ACCEPT; /* a bridged frame for another host (br_netfilter) */
-	if (is_answer(s, &p))
+	if (is_server_reply(s, &p))
 		return NF_DROP; /* it would leave with the server's own address, or be reset; the sender retransmits */
-	e = at_place(place_of_client(s, &p));
-	if (e && !admission && ends_here(e))
+	e = entry_at(find_client_slot(s, &p));
+	if (e && !admission && has_local_server(e))
 		return NF_ACCEPT;
 	if (!is_input)
 		return e ? NF_DROP : NF_ACCEPT;
 	if (!e)
-		return maybe_virtual(s, &p.destination) ? judge_first(skb, &p, admission) : NF_ACCEPT;
+		return maybe_virtual(s, &p.destination) ? first_packet_verdict(skb, &p, admission) : NF_ACCEPT;
 	if (p.protocol == IPPROTO_UDP)
-		clear_doubt(s, &p, e);
-	take_back(skb, &p, admission);
+		finish_recheck(s, &p, e);
+	return_to_tc(skb, &p, admission);
 	return NF_DROP;
 }
 
-char terms[] SEC("license") = "Dual BSD/GPL";
+char license_string[] SEC("license") = "Dual BSD/GPL";

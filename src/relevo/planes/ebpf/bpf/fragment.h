@@ -13,14 +13,14 @@
 #include "parse.h"
 #include "rewrite.h"
 
-#define FRAGMENT_LIFE 2 /* seconds; the sender may soon reuse an identification (RFC 4963) */
-#define HELD_PIECES 64  /* per datagram: 64 KiB takes 45 frames of 1500 bytes */
-#define CUT_PIECES 16
-#define CUT_MOST 8192   /* bytes per fragment */
-#define LEAST_CUT 68    /* the smallest MTU (RFC 791 §3.2) */
+#define FRAGMENT_TIMEOUT 2      /* seconds; the sender may soon reuse an identification (RFC 4963) */
+#define MAX_HELD_FRAGMENTS 64   /* per datagram: 64 KiB takes 45 frames of 1500 bytes */
+#define MAX_FRAGMENTS 16
+#define MAX_FRAGMENT_BYTES 8192 /* bytes per fragment */
+#define MIN_FRAGMENT_MTU 68     /* the smallest MTU (RFC 791 §3.2) */
 #define MORE_FRAGMENTS 0x2000
 
-INLINE void describe_fragment(const struct packet *p, struct fragment_key *key)
+INLINE void fill_fragment_key(const struct packet *p, struct fragment_key *key)
 {
 	__builtin_memset(key, 0, sizeof(*key));
 	key->source = p->source;
@@ -36,21 +36,21 @@ INLINE struct fragment_ports *find_first(const struct packet *p, const struct fr
 {
 	struct fragment_ports *found = bpf_map_lookup_elem(&fragments, key);
 
-	return found && !past(found->expires, p->now) ? found : 0;
+	return found && !has_expired(found->expires, p->now) ? found : 0;
 }
 
 /*
  * Holds a copy of the frame, a later fragment, until its first one arrives. Returns AGAIN_HELD, or GO_ON when the first one
  * arrived on another CPU meanwhile, or DROP_FRAGMENT when there is no room.
  */
-NOINLINE int hold(frame_t *frame)
+NOINLINE int hold_fragment(frame_t *frame)
 {
-	struct settings *settings = the_settings();
-	struct packet *p = the_packet();
-	struct draft *draft = the_draft();
+	struct settings *settings = get_settings();
+	struct packet *p = get_packet();
+	struct draft *draft = get_draft();
 	__u32 length = frame->len;
 	struct held_key key = {};
-	struct held_frame *copy, *former;
+	struct held_frame *copy, *previous;
 	__u32 i;
 
 	if (!settings || !p || !draft)
@@ -59,17 +59,17 @@ NOINLINE int hold(frame_t *frame)
 	if (length > HELD_BYTES || bpf_skb_load_bytes(frame, 0, copy->bytes, LENGTH(length, HELD_BYTES - 1)))
 		return DROP_FRAGMENT;
 	copy->length = length;
-	copy->expires = p->now + FRAGMENT_LIFE * settings->hz;
-	describe_fragment(p, &key.datagram);
-	for (i = 0; i < HELD_PIECES; i++) {
+	copy->expires = p->now + FRAGMENT_TIMEOUT * settings->hz;
+	fill_fragment_key(p, &key.datagram);
+	for (i = 0; i < MAX_HELD_FRAGMENTS; i++) {
 		key.number = i;
-		former = bpf_map_lookup_elem(&held, &key);
-		if (former && !past(former->expires, p->now))
+		previous = bpf_map_lookup_elem(&held, &key);
+		if (previous && !has_expired(previous->expires, p->now))
 			continue;
-		if (!bpf_map_update_elem(&held, &key, copy, former ? BPF_ANY : BPF_NOEXIST))
+		if (!bpf_map_update_elem(&held, &key, copy, previous ? BPF_ANY : BPF_NOEXIST))
 			break;
 	}
-	if (i == HELD_PIECES)
+	if (i == MAX_HELD_FRAGMENTS)
 		return DROP_FRAGMENT;
 	/*
 	 * The first fragment stores its ports before it looks for held ones, so either it finds this one or its ports are here.
@@ -92,29 +92,29 @@ INLINE int load_held(frame_t *frame, const struct held_frame *h)
  * If later fragments of this datagram are held, reinjects this first fragment and then the held ones at the interface's ingress.
  * It then returns true, and the caller drops the frame. Only the CPU that deletes an entry sends it, so there are no duplicates.
  */
-NOINLINE int release(frame_t *frame)
+NOINLINE int release_fragments(frame_t *frame)
 {
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 	struct held_key key = {};
 	struct held_frame *h;
 	__u32 i, interface = frame->ifindex;
 
 	if (!p)
 		return 0;
-	describe_fragment(p, &key.datagram);
+	fill_fragment_key(p, &key.datagram);
 	h = bpf_map_lookup_elem(&held, &key);
-	if (likely(!h || past(h->expires, p->now)))
+	if (likely(!h || has_expired(h->expires, p->now)))
 		return 0;
 	if (bpf_clone_redirect(frame, interface, BPF_F_INGRESS))
 		return 0; /* no memory: forward this one; the held ones will expire */
-	for (i = 0; i < HELD_PIECES; i++) {
+	for (i = 0; i < MAX_HELD_FRAGMENTS; i++) {
 		int stale, made;
 
 		key.number = i;
 		h = bpf_map_lookup_elem(&held, &key);
 		if (!h)
 			continue;
-		stale = past(h->expires, p->now);
+		stale = has_expired(h->expires, p->now);
 		made = !stale && load_held(frame, h);
 		if (bpf_map_delete_elem(&held, &key) || stale)
 			continue;
@@ -130,16 +130,16 @@ INLINE enum reason first_fragment(frame_t *frame, const struct settings *s, stru
 	struct fragment_ports ports;
 	struct fragment_key key;
 
-	if (release(frame))
+	if (release_fragments(frame))
 		return AGAIN_RELEASED;
 	__builtin_memset(&ports, 0, sizeof(ports));
 	ports.source = p->source_port;
 	ports.destination = p->destination_port;
 	ports.protocol = p->protocol;
-	ports.expires = p->now + FRAGMENT_LIFE * s->hz;
-	describe_fragment(p, &key);
+	ports.expires = p->now + FRAGMENT_TIMEOUT * s->hz;
+	fill_fragment_key(p, &key);
 	bpf_map_update_elem(&fragments, &key, &ports, BPF_ANY);
-	return release(frame) ? AGAIN_RELEASED : GO_ON; /* another CPU may have held one in between */
+	return release_fragments(frame) ? AGAIN_RELEASED : GO_ON; /* another CPU may have held one in between */
 }
 
 /* Gives a later fragment the ports of its first one, or holds it. */
@@ -151,10 +151,10 @@ INLINE enum reason later_fragment(frame_t *frame, struct packet *p)
 	struct server *s;
 	__u32 server;
 
-	describe_fragment(p, &key);
+	fill_fragment_key(p, &key);
 	found = find_first(p, &key);
 	if (!found) {
-		reason = hold(frame);
+		reason = hold_fragment(frame);
 		if (reason != GO_ON)
 			return reason;
 		found = find_first(p, &key);
@@ -172,7 +172,7 @@ INLINE enum reason later_fragment(frame_t *frame, struct packet *p)
 	return GO_ON;
 }
 
-NOINLINE enum reason follow_fragments(frame_t *frame, const struct settings *s, struct packet *p)
+NOINLINE enum reason handle_fragment(frame_t *frame, const struct settings *s, struct packet *p)
 {
 	return p->fragment == FIRST_FRAGMENT ? first_fragment(frame, s, p) : later_fragment(frame, p);
 }
@@ -181,13 +181,13 @@ NOINLINE enum reason follow_fragments(frame_t *frame, const struct settings *s, 
 GLOBAL int record_scheduled(__u32 server)
 {
 	struct server *s = bpf_map_lookup_elem(&servers, &server);
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 	struct fragment_ports *found;
 	struct fragment_key key;
 
 	if (!s || !p)
 		return 0;
-	describe_fragment(p, &key);
+	fill_fragment_key(p, &key);
 	found = find_first(p, &key);
 	if (!found)
 		return 0;
@@ -200,14 +200,14 @@ GLOBAL int record_scheduled(__u32 server)
 GLOBAL int record_filtered(void)
 {
 	struct fragment_ports ports = {.filtered = 1};
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
 	struct fragment_key key;
 
 	if (!s || !p)
 		return 0;
-	ports.expires = p->now + FRAGMENT_LIFE * s->hz;
-	describe_fragment(p, &key);
+	ports.expires = p->now + FRAGMENT_TIMEOUT * s->hz;
+	fill_fragment_key(p, &key);
 	return bpf_map_update_elem(&fragments, &key, &ports, BPF_ANY);
 }
 
@@ -224,10 +224,10 @@ INLINE __sum16 header_checksum(const struct iphdr *ip)
 }
 
 /* Fills in the draft's next fragment: `size` bytes of payload, or the rest. Returns false when nothing is left. */
-GLOBAL int next_piece(__u32 size)
+GLOBAL int next_fragment(__u32 size)
 {
-	struct packet *p = the_packet();
-	struct draft *draft = the_draft();
+	struct packet *p = get_packet();
+	struct draft *draft = get_draft();
 	__u32 left, offset;
 
 	if (!p || !draft)
@@ -249,9 +249,9 @@ GLOBAL int next_piece(__u32 size)
 }
 
 /* Replaces the frame by the draft's fragment. Returns false when the kernel refuses. */
-INLINE int load_piece(frame_t *frame)
+INLINE int load_fragment(frame_t *frame)
 {
-	struct draft *draft = the_draft();
+	struct draft *draft = get_draft();
 	__u32 at;
 
 	if (!draft)
@@ -260,8 +260,8 @@ INLINE int load_piece(frame_t *frame)
 	BOUND(at, 0x3fff);
 	return !bpf_skb_change_tail(frame, ETHERNET + sizeof(struct iphdr) + draft->length, 0) &&
 	       !bpf_skb_store_bytes(frame, ETHERNET, &draft->piece, sizeof(struct iphdr), BPF_F_RECOMPUTE_CSUM) &&
-	       !bpf_skb_store_bytes(frame, ETHERNET + sizeof(struct iphdr), draft->bytes + at, LENGTH(draft->length, CUT_MOST - 1),
-				    BPF_F_RECOMPUTE_CSUM);
+	       !bpf_skb_store_bytes(frame, ETHERNET + sizeof(struct iphdr), draft->bytes + at,
+				    LENGTH(draft->length, MAX_FRAGMENT_BYTES - 1), BPF_F_RECOMPUTE_CSUM);
 }
 
 /*
@@ -270,28 +270,28 @@ INLINE int load_piece(frame_t *frame)
  * options (only some of which are copied to fragments), GSO packets, and packets with a partial transport checksum, which
  * the kernel would complete over the fragment alone.
  */
-NOINLINE int cut(frame_t *frame)
+NOINLINE int fragment_packet(frame_t *frame)
 {
-	struct packet *p = the_packet();
-	struct draft *draft = the_draft();
+	struct packet *p = get_packet();
+	struct draft *draft = get_draft();
 	__u32 length, size, i;
 
-	if (!p || !draft || p->family != 4 || p->l4 != ETHERNET + sizeof(struct iphdr) || frame->gso_size || p->mtu < LEAST_CUT)
+	if (!p || !draft || p->family != 4 || p->l4 != ETHERNET + sizeof(struct iphdr) || frame->gso_size || p->mtu < MIN_FRAGMENT_MTU)
 		return 0;
 	length = p->length - sizeof(struct iphdr);
 	size = (p->mtu - sizeof(struct iphdr)) & ~7U;
-	if (size > CUT_MOST)
-		size = CUT_MOST;
-	if (!length || length > DRAFT_BYTES || length > size * CUT_PIECES)
+	if (size > MAX_FRAGMENT_BYTES)
+		size = MAX_FRAGMENT_BYTES;
+	if (!length || length > DRAFT_BYTES || length > size * MAX_FRAGMENTS)
 		return 0;
-	if (p->fragment == WHOLE && checksum_begun(frame, p))
+	if (p->fragment == WHOLE && has_partial_checksum(frame, p))
 		return 0;
 	if (bpf_skb_load_bytes(frame, ETHERNET, &draft->whole, sizeof(struct iphdr)) ||
 	    bpf_skb_load_bytes(frame, ETHERNET + sizeof(struct iphdr), draft->bytes, LENGTH(length, 0x3fff)))
 		return 0;
 	draft->at = draft->length = 0;
-	for (i = 0; i < CUT_PIECES && next_piece(size); i++) {
-		if (!load_piece(frame) || bpf_clone_redirect(frame, frame->ifindex, BPF_F_INGRESS))
+	for (i = 0; i < MAX_FRAGMENTS && next_fragment(size); i++) {
+		if (!load_fragment(frame) || bpf_clone_redirect(frame, frame->ifindex, BPF_F_INGRESS))
 			count(DROP_FRAGMENT);
 	}
 	return 1;

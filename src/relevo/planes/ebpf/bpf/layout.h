@@ -163,8 +163,8 @@ struct neighbour {
 	struct address source;   /* the route may depend on it; 0 for a packet to a server that keeps its client's address */
 	__u32 interface;
 	__u32 expires;
-	__u32 life;              /* lifetime in jiffies; if `expires` is further ahead, the clock has wrapped around */
-	__u32 addressee;         /* the destination MAC of the frames that may use it, as in `struct packet` */
+	__u32 lifetime;          /* lifetime in jiffies; if `expires` is further ahead, the clock has wrapped around */
+	__u32 mac_suffix;        /* the destination MAC of the frames that may use it, as in `struct packet` */
 	__u16 mtu;               /* 0: unknown */
 	__u8 destination_mac[6], source_mac[6]; /* in Ethernet header order */
 	__u8 flags;              /* enum device_flag, of the interface */
@@ -266,11 +266,11 @@ struct guard {               /* the SYN challenge state of a service, by service
 	__u64 asked, proven;     /* challenges sent, and challenges passed */
 };
 
-enum standing { STRANGER, HALF_PROVEN, PROVEN };
+enum challenge_status { UNVERIFIED, HALF_VERIFIED, VERIFIED };
 
-struct proof {
+struct verification {
 	__u32 expires;
-	__u32 standing;
+	__u32 challenge_status;
 };
 
 struct limit {               /* the per-source limits of a service, by service index; 0: no limit */

@@ -35,14 +35,14 @@ INLINE enum origin origin_on_lo(frame_t *frame)
 	if ((void *)words + sizeof(struct ethhdr) <= frame_end(frame) && (words[4] | (__u32)words[5] << 16) == SIGNATURE &&
 	    words[0] == (frame->pkt_type ? LOCAL_MAC : 0))
 		return words[3] >> 8;
-	return frame->pkt_type ? UNDECIDED : HERE;
+	return frame->pkt_type ? PENDING_COPY : LOCAL_PROCESS;
 }
 
 /*
  * Sends a rewritten packet through the kernel's stack. It arrives on lo, and is routed, filtered, encrypted and accounted like a
  * local packet. For this, lo must accept any source address (loopback_sysctls.py).
  */
-INLINE int hand_over(frame_t *frame)
+INLINE int send_through_stack(frame_t *frame)
 {
 	return sign(frame, FINISHED) ? bpf_redirect(LOOPBACK, BPF_F_INGRESS) : TC_ACT_SHOT;
 }

@@ -187,7 +187,7 @@ struct {
 	NUMBER(type, BPF_MAP_TYPE_LRU_HASH);
 	NUMBER(max_entries, 1);
 	TYPE(key, struct address);
-	TYPE(value, struct proof);
+	TYPE(value, struct verification);
 } proofs SEC(".maps");
 
 struct {
@@ -232,18 +232,18 @@ struct {
 
 /* Values too large for the stack: [0] for packets, [1] for the sweep, which a packet may interrupt. */
 struct walk {                /* scheduler state while a server list is walked */
-	__u32 place, threshold, heaviest;
+	__u32 position, threshold, heaviest;
 	__u32 best;
 	__u64 best_load, best_weight;
 };
 
 struct scratch {
-	struct connection fresh, template, former;
+	struct connection fresh, template, previous;
 	struct walk walk;
 	struct sync_entry entry;
 	struct translation_key translation;
 	struct policy_key policy;
-	__u32 place;                 /* slot of the connection that was just opened, or NOWHERE */
+	__u32 slot_id;               /* slot of the connection that was just opened, or NOWHERE */
 };
 
 struct {

@@ -3,7 +3,7 @@
  * FULLNAT between IPv4 and IPv6 (RFC 7915; TC only). The connection is looked up as usual, and the packet's IP header is
  * replaced. Options and extension headers are discarded, except for the fragment header.
  *
- * The new endpoints are in `the_icmp_rewrite()` and the new header is built in `the_draft()`, because neither fits on the stack.
+ * The new endpoints are in `get_icmp_rewrite()` and the new header is built in `get_draft()`, because neither fits on the stack.
  * Headers are stored with a helper, which also updates any packet checksum that the NIC has computed.
  */
 #pragma once
@@ -66,7 +66,7 @@ INLINE enum reason store_draft(frame_t *frame, const struct draft *draft, __u32 
 /* The sum of the draft's first `length` bytes. */
 GLOBAL __u32 sum_payload(__u32 length)
 {
-	struct draft *draft = the_draft();
+	struct draft *draft = get_draft();
 	__u32 at, sum = 0;
 
 	if (!draft || length > DRAFT_BYTES)
@@ -101,7 +101,7 @@ NOINLINE enum reason complete_checksum(frame_t *frame, const struct packet *p, c
 }
 
 /* Rewrites the ports and the checksum. Length and protocol contribute equally to both pseudo-headers. */
-NOINLINE int cross_transport(frame_t *frame, const struct packet *p, const struct translation *t)
+NOINLINE int nat64_transport(frame_t *frame, const struct packet *p, const struct translation *t)
 {
 	__u64 addresses = (__u32)~fold_32(sum_address(&p->source) + sum_address(&p->destination));
 
@@ -114,9 +114,9 @@ NOINLINE int cross_transport(frame_t *frame, const struct packet *p, const struc
 /* Converts the IPv4 header in the draft to an IPv6 header (§4.1). */
 GLOBAL int draft_as_v6(void)
 {
-	struct icmp_rewrite *r = the_icmp_rewrite();
-	struct draft *draft = the_draft();
-	struct packet *p = the_packet();
+	struct icmp_rewrite *r = get_icmp_rewrite();
+	struct draft *draft = get_draft();
+	struct packet *p = get_packet();
 	struct extension *extension;
 	struct header h = {};
 	__u16 fragment;
@@ -140,9 +140,9 @@ GLOBAL int draft_as_v6(void)
 /* Converts IPv6 to IPv4 (§5.1). An IPv6 sender never goes below 1280 bytes, so packets up to that size may be fragmented. */
 GLOBAL int draft_as_v4(void)
 {
-	struct icmp_rewrite *r = the_icmp_rewrite();
-	struct draft *draft = the_draft();
-	struct packet *p = the_packet();
+	struct icmp_rewrite *r = get_icmp_rewrite();
+	struct draft *draft = get_draft();
+	struct packet *p = get_packet();
 	struct header h = {};
 
 	if (!r || !draft || !p)
@@ -156,7 +156,7 @@ GLOBAL int draft_as_v4(void)
 
 		h.identification = p->identification >> 16;
 		h.fragment = offset >> 3 | (offset & 1 ? MORE_FRAGMENTS : 0);
-	} else if (p->length > LEAST_MTU_V6) {
+	} else if (p->length > MIN_MTU_V6) {
 		h.fragment = DONT_FRAGMENT;
 	} else {
 		h.identification = bpf_get_prandom_u32();
@@ -165,16 +165,17 @@ GLOBAL int draft_as_v4(void)
 	return 1;
 }
 
-NOINLINE enum reason cross_header(frame_t *frame, const struct packet *p, struct draft *draft)
+NOINLINE enum reason nat64_header(frame_t *frame, const struct packet *p, struct draft *draft)
 {
-	__s32 further = p->l4 - ETHERNET - ip_header(p);
+	__s32 extra_headers = p->l4 - ETHERNET - ip_header(p);
 	int is_v6_fragment = p->family == 6 && p->fragment;
 
-	if (is_v6_fragment && further != sizeof(struct extension))
+	if (is_v6_fragment && extra_headers != sizeof(struct extension))
 		return DROP_FRAGMENT; /* removing other extension headers would invalidate the fragment offsets */
 	if (bpf_skb_load_bytes(frame, ETHERNET, draft->bytes, is_v6_fragment ? sizeof(struct ipv6hdr) + sizeof(struct extension) : 8))
 		return DROP_REWRITE;
-	if ((further && bpf_skb_adjust_room(frame, -further, BPF_ADJ_ROOM_NET, BPF_F_ADJ_ROOM_FIXED_GSO)) || !change_version(frame, p))
+	if ((extra_headers && bpf_skb_adjust_room(frame, -extra_headers, BPF_ADJ_ROOM_NET, BPF_F_ADJ_ROOM_FIXED_GSO)) ||
+	    !change_version(frame, p))
 		return DROP_REWRITE;
 	if (p->family == 6)
 		return draft_as_v4() ? store_draft(frame, draft, sizeof(struct iphdr)) : DROP_REWRITE;
@@ -191,26 +192,26 @@ INLINE enum reason fit_other_version(frame_t *frame, const struct packet *p, str
 
 	/* Use the minimum MTU: IPv6 routers do not fragment, and an error about a fragment would match no connection. */
 	if (p->fragment && !p->dont_fragment)
-		route->mtu = LEAST_MTU_V6;
+		route->mtu = MIN_MTU_V6;
 	if (fits_mtu(frame, p, route, growth))
 		return GO_ON;
 	if (!p->dont_fragment) {
-		route->mtu = LEAST_MTU_V6 - GROWTH - sizeof(struct extension);
+		route->mtu = MIN_MTU_V6 - GROWTH - sizeof(struct extension);
 		return AGAIN_CUT;
 	}
 	route->mtu -= growth;
-	if (p->family == 4 || route->mtu >= LEAST_MTU_V6)
+	if (p->family == 4 || route->mtu >= MIN_MTU_V6)
 		return REFUSED_TOO_BIG;
-	route->mtu = LEAST_MTU_V6;
+	route->mtu = MIN_MTU_V6;
 	route->through_kernel = 1; /* the kernel fragments it */
 	return fits_mtu(frame, p, route, 0) ? GO_ON : REFUSED_TOO_BIG;
 }
 
 /* Translates the packet to the endpoints `outer` of the other IP version, if the result fits its route. */
-NOINLINE enum reason cross(frame_t *frame, const struct packet *p, struct route *route)
+NOINLINE enum reason translate_nat64(frame_t *frame, const struct packet *p, struct route *route)
 {
-	struct icmp_rewrite *r = the_icmp_rewrite();
-	struct draft *draft = the_draft();
+	struct icmp_rewrite *r = get_icmp_rewrite();
+	struct draft *draft = get_draft();
 	enum reason reason = fit_other_version(frame, p, route);
 
 	if (reason != GO_ON)
@@ -218,12 +219,12 @@ NOINLINE enum reason cross(frame_t *frame, const struct packet *p, struct route 
 	if (!r || !draft)
 		return DROP_REWRITE;
 	if (p->fragment != LATER_FRAGMENT) {
-		if (!cross_transport(frame, p, &r->outer))
+		if (!nat64_transport(frame, p, &r->outer))
 			return DROP_REWRITE;
 		if (p->family == 4 && p->protocol == IPPROTO_UDP)
 			reason = complete_checksum(frame, p, &r->outer, draft);
 	}
-	return reason == GO_ON ? cross_header(frame, p, draft) : reason;
+	return reason == GO_ON ? nat64_header(frame, p, draft) : reason;
 }
 
 /* -- ICMP errors ---------------------------------------------------------------------------------------------------- */
@@ -256,7 +257,7 @@ INLINE struct icmp_header as_icmp_v6(const struct icmp_header *icmp)
 		return (struct icmp_header){};
 	switch (icmp->code) {
 	case 4: /* fragmentation needed */
-		return (struct icmp_header){.type = 2, .mtu = be16(mtu > LEAST_MTU_V6 ? mtu : LEAST_MTU_V6)};
+		return (struct icmp_header){.type = 2, .mtu = be16(mtu > MIN_MTU_V6 ? mtu : MIN_MTU_V6)};
 	case 2: /* protocol unreachable */
 	case 3: /* port unreachable */
 		return (struct icmp_header){.type = 1, .code = 4};
@@ -276,7 +277,7 @@ INLINE struct icmp_header as_icmp_v4(const struct icmp_header *icmp)
 	if (icmp->type == 3) /* time exceeded */
 		return (struct icmp_header){.type = 11, .code = icmp->code};
 	if (icmp->type == 2) /* packet too big */
-		return (struct icmp_header){.type = 3, .code = 4, .mtu = be16((mtu > LEAST_MTU_V6 ? mtu : LEAST_MTU_V6) - GROWTH)};
+		return (struct icmp_header){.type = 3, .code = 4, .mtu = be16((mtu > MIN_MTU_V6 ? mtu : MIN_MTU_V6) - GROWTH)};
 	if (icmp->type != 1)
 		return (struct icmp_header){};
 	switch (icmp->code) {
@@ -290,29 +291,30 @@ INLINE struct icmp_header as_icmp_v4(const struct icmp_header *icmp)
 	return (struct icmp_header){.type = 3, .code = 1}; /* host unreachable */
 }
 
-#define FORMER_ERROR 128 /* draft offset of the received error's ICMP header, after the new error */
+#define RECEIVED_ERROR 128 /* draft offset of the received error's ICMP header, after the new error */
 
 /* Builds the ICMPv6 error for the ICMP error in the draft. Returns false if there is no equivalent. */
 GLOBAL int draft_error_v6(void)
 {
-	struct icmp_rewrite *r = the_icmp_rewrite();
-	struct draft *draft = the_draft();
-	struct packet *p = the_packet();
+	struct icmp_rewrite *r = get_icmp_rewrite();
+	struct draft *draft = get_draft();
+	struct packet *p = get_packet();
 	struct header h = {};
-	struct error_v4 *former;
+	struct error_v4 *previous;
 	struct error_v6 *error;
 
 	if (!r || !draft || !p)
 		return 0;
-	former = (void *)draft->bytes + FORMER_ERROR - sizeof(former->ip);
+	previous = (void *)draft->bytes + RECEIVED_ERROR - sizeof(previous->ip);
 	error = (void *)draft->bytes;
-	h = (struct header){.payload = be16(former->quoted.tot_len) - sizeof(former->quoted), .protocol = p->protocol, .ttl = former->quoted.ttl};
+	h = (struct header){.payload = be16(previous->quoted.tot_len) - sizeof(previous->quoted), .protocol = p->protocol,
+			    .ttl = previous->quoted.ttl};
 	draft_v6(&error->quoted, &r->inner.source, &r->inner.destination, &h);
 	h = (struct header){.payload = sizeof(*error) - sizeof(error->ip), .protocol = IPPROTO_ICMPV6, .ttl = p->ttl - 1};
 	draft_v6(&error->ip, &r->inner.destination, &r->inner.source, &h);
 	error->ports = (struct ports){r->inner.source_port, r->inner.destination_port};
-	error->sequence = former->sequence;
-	error->icmp = as_icmp_v6(&former->icmp);
+	error->sequence = previous->sequence;
+	error->icmp = as_icmp_v6(&previous->icmp);
 	error->icmp.checksum = ~fold_16((__u32)bpf_csum_diff(0, 0, &error->icmp, sizeof(*error) - sizeof(error->ip), 0) +
 					sum_pseudo(&r->inner.destination, &r->inner.source, IPPROTO_ICMPV6, h.payload));
 	return error->icmp.type;
@@ -321,24 +323,24 @@ GLOBAL int draft_error_v6(void)
 /* Builds the ICMP error for the ICMPv6 error in the draft. */
 GLOBAL int draft_error_v4(void)
 {
-	struct icmp_rewrite *r = the_icmp_rewrite();
-	struct draft *draft = the_draft();
-	struct packet *p = the_packet();
+	struct icmp_rewrite *r = get_icmp_rewrite();
+	struct draft *draft = get_draft();
+	struct packet *p = get_packet();
 	struct header h = {};
-	struct error_v6 *former;
+	struct error_v6 *previous;
 	struct error_v4 *error;
 
 	if (!r || !draft || !p)
 		return 0;
-	former = (void *)draft->bytes + FORMER_ERROR - sizeof(former->ip);
+	previous = (void *)draft->bytes + RECEIVED_ERROR - sizeof(previous->ip);
 	error = (void *)draft->bytes;
-	h = (struct header){.payload = be16(former->quoted.payload_len), .protocol = p->protocol, .ttl = former->quoted.hop_limit};
+	h = (struct header){.payload = be16(previous->quoted.payload_len), .protocol = p->protocol, .ttl = previous->quoted.hop_limit};
 	draft_v4(&error->quoted, &r->inner.source, &r->inner.destination, &h);
 	h = (struct header){.payload = sizeof(*error) - sizeof(error->ip), .protocol = IPPROTO_ICMP, .ttl = p->ttl - 1};
 	draft_v4(&error->ip, &r->inner.destination, &r->inner.source, &h);
 	error->ports = (struct ports){r->inner.source_port, r->inner.destination_port};
-	error->sequence = former->sequence;
-	error->icmp = as_icmp_v4(&former->icmp);
+	error->sequence = previous->sequence;
+	error->icmp = as_icmp_v4(&previous->icmp);
 	error->icmp.checksum = ~fold_16((__u32)bpf_csum_diff(0, 0, &error->icmp, sizeof(*error) - sizeof(error->ip), 0));
 	return error->icmp.type;
 }
@@ -348,13 +350,13 @@ GLOBAL int draft_error_v4(void)
  * destination, because the reporting router has no address of the receiver's IP version. An error that has no equivalent is
  * passed to the stack unchanged.
  */
-NOINLINE enum reason cross_error(frame_t *frame, const struct packet *p)
+NOINLINE enum reason nat64_error(frame_t *frame, const struct packet *p)
 {
-	__u32 former = p->family == 4 ? sizeof(struct error_v4) - sizeof(struct iphdr) : sizeof(struct error_v6) - sizeof(struct ipv6hdr);
+	__u32 previous = p->family == 4 ? sizeof(struct error_v4) - sizeof(struct iphdr) : sizeof(struct error_v6) - sizeof(struct ipv6hdr);
 	__u32 length = p->family == 4 ? sizeof(struct error_v6) : sizeof(struct error_v4);
-	struct draft *draft = the_draft();
+	struct draft *draft = get_draft();
 
-	if (!draft || bpf_skb_load_bytes(frame, p->quoted - ICMP_ERROR_HEADER, draft->bytes + FORMER_ERROR, former))
+	if (!draft || bpf_skb_load_bytes(frame, p->quoted - ICMP_ERROR_HEADER, draft->bytes + RECEIVED_ERROR, previous))
 		return DROP_REWRITE;
 	if (!(p->family == 4 ? draft_error_v6() : draft_error_v4()))
 		return PASS_PROTOCOL;

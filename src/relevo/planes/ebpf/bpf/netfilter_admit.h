@@ -13,16 +13,16 @@
 #pragma once
 #include "connection.h"
 
-#define PASS_LIFE 4 /* seconds: RADIUS and SIP retransmit a request within three */
+#define PASS_TIMEOUT 4 /* seconds: RADIUS and SIP retransmit a request within three */
 
-/* Builds the key of a firewall pass: for the packet's client or, without `personal`, for all clients of its destination. */
-INLINE void describe_pass(const struct packet *p, struct pass_key *key, int personal)
+/* Builds the key of a firewall pass: for the packet's client or, without `per_client`, for all clients of its destination. */
+INLINE void fill_pass_key(const struct packet *p, struct pass_key *key, int per_client)
 {
 	__builtin_memset(key, 0, sizeof(*key));
 	key->virtual = p->destination;
 	key->virtual_port = p->destination_port;
 	key->protocol = p->protocol;
-	if (personal) {
+	if (per_client) {
 		key->client = p->source;
 		key->client_port = p->source_port;
 	}
@@ -38,14 +38,14 @@ INLINE __u16 parity_of(const struct settings *s, __u32 now)
  * Whether the firewall must recheck this packet of a connection. UDP has no close, so a ban would otherwise never take effect.
  * The firewall checks the first datagram of each period, and every following one until it accepts one.
  */
-INLINE int is_due(const struct settings *s, const struct packet *p, const struct connection *e)
+INLINE int is_recheck_due(const struct settings *s, const struct packet *p, const struct connection *e)
 {
 	return p->protocol == IPPROTO_UDP && p->fragment != LATER_FRAGMENT &&
-	       ((e->flags & (CONNECTION_ODD | CONNECTION_DOUBTED)) != parity_of(s, p->now) || has_rested(s, e, p->now));
+	       ((e->flags & (CONNECTION_ODD | CONNECTION_DOUBTED)) != parity_of(s, p->now) || is_idle(s, e, p->now));
 }
 
 /* Exempts a flow from firewall rechecks for the rest of this period. */
-INLINE void clear_doubt(const struct settings *s, const struct packet *p, struct connection *e)
+INLINE void finish_recheck(const struct settings *s, const struct packet *p, struct connection *e)
 {
 	e->flags = (e->flags & ~(CONNECTION_ODD | CONNECTION_DOUBTED)) | parity_of(s, p->now);
 }
@@ -63,7 +63,7 @@ GLOBAL __u32 issue_ticket(__u32 origin)
 }
 
 /* Passes a packet to the firewall. Fragments are not copied, because the firewall checks the reassembled datagram. */
-INLINE enum reason ask_filters(frame_t *frame, const struct packet *p, enum origin copy)
+INLINE enum reason pass_to_firewall(frame_t *frame, const struct packet *p, enum origin copy)
 {
 	__u32 ticket;
 
@@ -87,21 +87,21 @@ INLINE enum reason ask_filters(frame_t *frame, const struct packet *p, enum orig
  */
 GLOBAL int has_pass(void)
 {
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
 	struct pass_key key;
 	struct pass *pass;
-	int personal;
+	int per_client;
 
 	if (!s || !p)
 		return 0;
-	personal = !(p->tcp_flags & TCP_RST);
-	describe_pass(p, &key, personal);
+	per_client = !(p->tcp_flags & TCP_RST);
+	fill_pass_key(p, &key, per_client);
 	pass = bpf_map_lookup_elem(&passes, &key);
-	if (!pass || (personal && p->now - pass->issued > PASS_LIFE * s->hz))
+	if (!pass || (per_client && p->now - pass->issued > PASS_TIMEOUT * s->hz))
 		return 0;
 	p->mark = pass->mark;
-	if (personal)
+	if (per_client)
 		bpf_map_delete_elem(&passes, &key);
 	return 1;
 }

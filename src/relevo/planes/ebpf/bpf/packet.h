@@ -22,12 +22,12 @@ typedef struct __sk_buff frame_t;
 enum fragment_kind { WHOLE, FIRST_FRAGMENT, LATER_FRAGMENT };
 
 enum origin {
-	OUTSIDE,
-	HERE,     /* sent by a local process */
-	FINISHED, /* rewritten, and passed to the kernel's stack */
-	UNDECIDED, /* the copy of a packet that the firewall is checking: netfilter_admit.h */
-	COPY,     /* a copy that the firewall has admitted */
-	UNSEEN_COPY, /* an admitted copy that has not been through flood protection yet */
+	EXTERNAL,
+	LOCAL_PROCESS,  /* sent by a local process */
+	FINISHED,       /* rewritten, and passed to the kernel's stack */
+	PENDING_COPY,   /* the copy of a packet that the firewall is checking: netfilter_admit.h */
+	COPY,           /* a copy that the firewall has admitted */
+	UNCHECKED_COPY, /* an admitted copy that has not been through flood protection yet */
 };
 
 struct packet {
@@ -45,8 +45,8 @@ struct packet {
 	__u8 l4_length;         /* bytes of the transport header */
 	__u8 origin;
 	__u8 allowed;           /* its source is exempt from flood protection */
-	__u8 standing;          /* the SYN challenge status of its source, once that has been looked up */
-	__u32 addressee;        /* the last four bytes of the frame's destination MAC */
+	__u8 challenge_status;  /* the SYN challenge status of its source, once that has been looked up */
+	__u32 mac_suffix;       /* the last four bytes of the frame's destination MAC */
 	__u32 identification;   /* of a fragment */
 	__u32 scheduled;        /* of a later fragment under one-packet scheduling: the server of the first one, or 0 */
 	__u32 now;              /* jiffies */
@@ -69,35 +69,35 @@ struct {
 	TYPE(value, struct packet);
 } packets SEC(".maps");
 
-INLINE struct packet *the_packet(void)
+INLINE struct packet *get_packet(void)
 {
 	__u32 key = 0;
 
 	return bpf_map_lookup_elem(&packets, &key);
 }
 
-INLINE struct settings *the_settings(void)
+INLINE struct settings *get_settings(void)
 {
 	__u32 key = 0;
 
 	return bpf_map_lookup_elem(&settings, &key);
 }
 
-INLINE struct shield_keys *the_shield_keys(void)
+INLINE struct shield_keys *get_shield_keys(void)
 {
 	__u32 key = 0;
 
 	return bpf_map_lookup_elem(&shield_keys, &key);
 }
 
-INLINE struct draft *the_draft(void)
+INLINE struct draft *get_draft(void)
 {
 	__u32 key = 0;
 
 	return bpf_map_lookup_elem(&drafts, &key);
 }
 
-INLINE struct scratch *the_scratch(__u32 which)
+INLINE struct scratch *get_scratch(__u32 which)
 {
 	return bpf_map_lookup_elem(&scratch, &which);
 }
@@ -192,7 +192,7 @@ INLINE int is_v4(const struct address *a)
 }
 
 /* Whether the packet needs the other IP version to reach an address. */
-INLINE int crosses(const struct packet *p, const struct address *to)
+INLINE int needs_nat64(const struct packet *p, const struct address *to)
 {
 	return is_v4(to) != (p->family == 4);
 }
@@ -204,13 +204,13 @@ INLINE int in_filter(const __u8 *filter, const struct address *a)
 	return filter[(bit >> 3) & ((1 << (FILTER_BITS - 3)) - 1)] >> (bit & 7) & 1;
 }
 
-#define LONGEST_LIFE (1 << 20) /* jiffies: exceeds the ten minutes of a verified client or a path MTU at 1000 Hz */
+#define MAX_LIFETIME (1 << 20) /* jiffies: exceeds the ten minutes of a verified client or a path MTU at 1000 Hz */
 
 /*
  * Whether the expiry time of an entry that is never swept has passed. A time further ahead than the longest lifetime is an old
  * one that has wrapped around. A signed comparison would make it valid again after 25 days.
  */
-INLINE int past(__u32 time, __u32 now)
+INLINE int has_expired(__u32 time, __u32 now)
 {
-	return time - now - 1 >= LONGEST_LIFE;
+	return time - now - 1 >= MAX_LIFETIME;
 }

@@ -167,23 +167,23 @@ INLINE enum reason parse_transport(frame_t *frame, struct packet *p)
 	return GO_ON;
 }
 
-#define PATH_MTU_LIFE 600 /* seconds, as the kernel's ip_rt_mtu_expires */
-#define LEAST_MTU_V4 552  /* the kernel's ip_rt_min_pmtu: a forged error cannot make packets smaller */
-#define LEAST_MTU_V6 1280
+#define PATH_MTU_TIMEOUT 600 /* seconds, as the kernel's ip_rt_mtu_expires */
+#define MIN_MTU_V4 552  /* the kernel's ip_rt_min_pmtu: a forged error cannot make packets smaller */
+#define MIN_MTU_V6 1280
 
 /* Stores the MTU from a "too big" error about a tunnelled packet. The client's next larger packet then gets an error. */
 GLOBAL int learn_path_mtu(__u32 type, __u32 code, __u32 mtu)
 {
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
 	struct path_mtu path = {};
-	__u32 least;
+	__u32 minimum;
 
 	if (!s || !p || (p->family == 4 ? type != 3 || code != 4 : type != 2) || !in_filter(s->server_filter, &p->destination))
 		return 0;
-	least = p->family == 4 ? LEAST_MTU_V4 : LEAST_MTU_V6;
-	path.mtu = mtu > least ? mtu : least;
-	path.expires = (__u32)bpf_jiffies64() + PATH_MTU_LIFE * s->hz;
+	minimum = p->family == 4 ? MIN_MTU_V4 : MIN_MTU_V6;
+	path.mtu = mtu > minimum ? mtu : minimum;
+	path.expires = (__u32)bpf_jiffies64() + PATH_MTU_TIMEOUT * s->hz;
 	bpf_map_update_elem(&path_mtus, &p->destination, &path, BPF_ANY);
 	s->path_mtus = 1;
 	return 0;
@@ -254,7 +254,7 @@ INLINE __be16 parse_ethernet(frame_t *frame, struct packet *p)
 
 	if ((void *)words + ETHERNET > frame_end(frame) || words[0] & 1)
 		return 0;
-	p->addressee = *(__u32 *)&words[1];
+	p->mac_suffix = *(__u32 *)&words[1];
 	return words[6];
 #endif
 }

@@ -50,14 +50,14 @@ INLINE void write_reset(struct tcphdr *tcp, const struct packet *p)
 /* Turns a TCP segment into a reset or, for a SYN from an unverified client, into a SYN challenge. */
 NOINLINE int reply_segment(frame_t *frame)
 {
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 	struct tcphdr *tcp;
 	__u64 sum;
-	int begun;
+	int is_partial;
 
 	if (!p)
 		return TC_ACT_SHOT;
-	begun = checksum_begun(frame, p);
+	is_partial = has_partial_checksum(frame, p);
 
 	/* With IP options or extension headers the TCP header has no fixed offset: drop without a reply. */
 	if (p->l4 != ETHERNET + ip_header(p) || p->tcp_flags & TCP_RST || p->fragment != WHOLE)
@@ -71,24 +71,24 @@ NOINLINE int reply_segment(frame_t *frame)
 		return TC_ACT_SHOT;
 	if (p->reason != REFUSED_STRANGER)
 		write_reset(tcp, p);
-	else if (!write_question(tcp, p))
+	else if (!write_challenge(tcp, p))
 		return TC_ACT_SHOT;
 	tcp->check = 0;
 	sum = sum_pseudo(&p->source, &p->destination, IPPROTO_TCP, sizeof(*tcp));
-	tcp->check = begun ? fold_16(sum) : (__sum16)~fold_16(sum + sum_words((void *)tcp, 10));
+	tcp->check = is_partial ? fold_16(sum) : (__sum16)~fold_16(sum + sum_words((void *)tcp, 10));
 	return REPLY_READY;
 }
 
-#define ERROR_MOST_V4 576  /* largest ICMP error in bytes (RFC 1812 §4.3.2.3) */
-#define ERROR_MOST_V6 1280 /* (RFC 4443 §2.4) */
+#define MAX_ERROR_V4 576  /* largest ICMP error in bytes (RFC 1812 §4.3.2.3) */
+#define MAX_ERROR_V6 1280 /* (RFC 4443 §2.4) */
 #define SUM_CHUNK 256
-#define QUOTED_ROOM (5 * SUM_CHUNK)
-_Static_assert(QUOTED_ROOM >= ERROR_MOST_V6, "the buffer must hold a whole error");
+#define QUOTED_BYTES (5 * SUM_CHUNK)
+_Static_assert(QUOTED_BYTES >= MAX_ERROR_V6, "the buffer must hold a whole error");
 
 /* The checksum of the draft's bytes from `from` on; the bytes after the quoted ones are zero. */
 GLOBAL __u32 sum_draft(__u32 from)
 {
-	struct draft *draft = the_draft();
+	struct draft *draft = get_draft();
 	__s64 sum = 0;
 	__u32 i;
 
@@ -102,14 +102,14 @@ GLOBAL __u32 sum_draft(__u32 from)
 
 GLOBAL int clear_draft(void)
 {
-	struct draft *draft = the_draft();
+	struct draft *draft = get_draft();
 	volatile __u64 *words;
 	__u32 i;
 
 	if (!draft)
 		return 0;
 	words = (void *)draft->bytes;
-	for (i = 0; i < 2 * QUOTED_ROOM / 8; i++)
+	for (i = 0; i < 2 * QUOTED_BYTES / 8; i++)
 		words[i] = 0;
 	return 1;
 }
@@ -118,7 +118,7 @@ GLOBAL int clear_draft(void)
  * The amount that completing a partial checksum will add to the sum of the quoted packet. The kernel completes it after this
  * program, over the bytes from the transport header to the end.
  */
-INLINE __u64 sum_of_finishing(frame_t *frame, const struct packet *p, __u32 begin)
+INLINE __u64 sum_of_completion(frame_t *frame, const struct packet *p, __u32 begin)
 {
 	__u16 field = 0, finished;
 
@@ -130,9 +130,9 @@ INLINE __u64 sum_of_finishing(frame_t *frame, const struct packet *p, __u32 begi
 /* Copies the first `length` bytes of the packet into the draft, followed by zeros. */
 INLINE int copy_quoted(frame_t *frame, __u32 length)
 {
-	struct draft *draft = the_draft();
+	struct draft *draft = get_draft();
 
-	if (!draft || length > ERROR_MOST_V6 || !clear_draft())
+	if (!draft || length > MAX_ERROR_V6 || !clear_draft())
 		return 0;
 	return !bpf_skb_load_bytes(frame, ETHERNET, draft->bytes, LENGTH(length, 0x7ff));
 }
@@ -143,9 +143,9 @@ INLINE int copy_quoted(frame_t *frame, __u32 length)
  */
 NOINLINE int reply_icmp(frame_t *frame)
 {
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 	struct icmp_header icmp = {};
-	__u32 header, quoted, most, begun;
+	__u32 header, quoted, maximum, is_partial;
 	__u64 sum;
 
 	if (!p)
@@ -155,17 +155,17 @@ NOINLINE int reply_icmp(frame_t *frame)
 	icmp.type = p->icmp_type;
 	icmp.code = p->icmp_code;
 	icmp.mtu = be16(p->mtu);
-	begun = p->fragment == WHOLE && checksum_begun(frame, p);
+	is_partial = p->fragment == WHOLE && has_partial_checksum(frame, p);
 	header = ip_header(p);
-	most = (p->family == 4 ? ERROR_MOST_V4 : ERROR_MOST_V6) - header - ICMP_ERROR_HEADER;
-	quoted = p->length < most ? p->length : most;
+	maximum = (p->family == 4 ? MAX_ERROR_V4 : MAX_ERROR_V6) - header - ICMP_ERROR_HEADER;
+	quoted = p->length < maximum ? p->length : maximum;
 	if (!copy_quoted(frame, quoted) || bpf_skb_change_tail(frame, ETHERNET + quoted, 0))
 		return TC_ACT_SHOT;
 	if (bpf_skb_adjust_room(frame, header + ICMP_ERROR_HEADER, BPF_ADJ_ROOM_MAC, 0))
 		return TC_ACT_SHOT;
 	sum = sum_words((void *)&icmp, 4) + sum_draft(0);
-	if (begun)
-		sum += sum_of_finishing(frame, p, ETHERNET + header + ICMP_ERROR_HEADER);
+	if (is_partial)
+		sum += sum_of_completion(frame, p, ETHERNET + header + ICMP_ERROR_HEADER);
 	if (p->family == 6)
 		sum += sum_pseudo(&p->destination, &p->source, IPPROTO_ICMPV6, ICMP_ERROR_HEADER + quoted);
 	icmp.checksum = (__sum16)~fold_16(sum);
@@ -179,8 +179,8 @@ NOINLINE int reply_icmp(frame_t *frame)
 /* Builds the reply for the packet's `reason`. */
 NOINLINE int reply(frame_t *frame)
 {
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
 	__u32 v4;
 
 	if (!s || !p)

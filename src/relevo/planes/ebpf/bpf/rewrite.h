@@ -66,7 +66,7 @@ INLINE int correct_checksum(frame_t *frame, const struct packet *p, __u64 addres
 #ifndef RELEVO_XDP
 
 /* Whether the transport checksum is partial (offload). */
-INLINE int checksum_begun(frame_t *frame, const struct packet *p)
+INLINE int has_partial_checksum(frame_t *frame, const struct packet *p)
 {
 	__u32 at = p->l4 + checksum_offset(p->protocol);
 	__u16 before = 0, after = 0;

@@ -22,7 +22,7 @@ struct {
 	TYPE(value, struct icmp_rewrite);
 } icmp_rewrites SEC(".maps");
 
-INLINE struct icmp_rewrite *the_icmp_rewrite(void)
+INLINE struct icmp_rewrite *get_icmp_rewrite(void)
 {
 	__u32 key = 0;
 
@@ -30,7 +30,7 @@ INLINE struct icmp_rewrite *the_icmp_rewrite(void)
 }
 
 /* Bounds the offset of the quoted packet for the verifier. It follows an IP header of at most 60 bytes. */
-#define MAX_PLACE 0x3ff
+#define MAX_OFFSET 0x3ff
 
 /*
  * `p` describes the quoted packet, not the ICMP message (`parse_quoted`).
@@ -50,7 +50,7 @@ INLINE enum reason rewrite_icmp_v4(frame_t *frame, const struct packet *p, const
 	if ((void *)(ip + 1) > frame_end(frame))
 		return DROP_REWRITE;
 	write_addresses_v4(ip, outer);
-	BOUND(at, MAX_PLACE);
+	BOUND(at, MAX_OFFSET);
 	icmp = frame_begin(frame) + at;
 	quoted = (void *)(icmp + 1);
 	ports = (void *)(quoted + 1);
@@ -78,7 +78,7 @@ INLINE enum reason rewrite_icmp_v6(frame_t *frame, const struct packet *p, const
 	__u64 difference;
 	__u32 at = p->quoted - ICMP_ERROR_HEADER;
 
-	BOUND(at, MAX_PLACE);
+	BOUND(at, MAX_OFFSET);
 	icmp = frame_begin(frame) + at;
 	if ((void *)(ip + 1) > frame_end(frame))
 		return DROP_REWRITE;

@@ -14,12 +14,12 @@
 #include "rewrite.h"
 #endif
 
-#define NEIGHBOUR_LIFE_DIVISOR 10 /* of a second */
+#define NEIGHBOUR_LIFETIME_DIVISOR 10 /* of a second */
 
 INLINE struct neighbour *neighbour_of(const struct packet *p, const struct address *source, const struct address *destination)
 {
 	__u64 both = destination->half[0] ^ destination->half[1] ^ source->half[1];
-	__u32 key = (__u32)(both ^ both >> 32) + p->addressee;
+	__u32 key = (__u32)(both ^ both >> 32) + p->mac_suffix;
 
 	key = hash_32(key, 11);
 	_Static_assert(NEIGHBOURS == 1 << 11, "the hash width must match NEIGHBOURS");
@@ -30,7 +30,7 @@ INLINE int is_current(const struct neighbour *neighbour, const struct packet *p,
 		      const struct address *destination)
 {
 	return same_address(&neighbour->destination, destination) && same_address(&neighbour->source, source) &&
-	       neighbour->addressee == p->addressee && neighbour->expires - p->now <= neighbour->life;
+	       neighbour->mac_suffix == p->mac_suffix && neighbour->expires - p->now <= neighbour->lifetime;
 }
 
 /* Assigns the cache entry to these addresses for 0.1 s. */
@@ -39,12 +39,12 @@ INLINE void renew(struct neighbour *neighbour, const struct settings *s, const s
 {
 	neighbour->destination = *destination;
 	neighbour->source = *source;
-	neighbour->addressee = p->addressee;
-	neighbour->life = s->hz / NEIGHBOUR_LIFE_DIVISOR;
-	neighbour->expires = p->now + neighbour->life;
+	neighbour->mac_suffix = p->mac_suffix;
+	neighbour->lifetime = s->hz / NEIGHBOUR_LIFETIME_DIVISOR;
+	neighbour->expires = p->now + neighbour->lifetime;
 }
 
-static const struct address anyone; /* the unspecified source address, for routing a client's packet to its server */
+static const struct address any_address; /* the unspecified source address, for routing a client's packet to its server */
 
 /* Writes destination and source MAC into the Ethernet header. */
 INLINE void write_macs(void *ethernet, const struct neighbour *neighbour)
@@ -132,7 +132,7 @@ INLINE __u8 checksums_of(frame_t *frame, const struct packet *p)
 
 	if (!flags || !(*flags >> DEVICE_ADDRESS))
 		return 0;
-	if (!p->quoted && p->fragment == WHOLE && !frame->gso_size && checksum_begun(frame, p))
+	if (!p->quoted && p->fragment == WHOLE && !frame->gso_size && has_partial_checksum(frame, p))
 		*flags |= PARTIAL_CHECKSUMS;
 	return *flags & PARTIAL_CHECKSUMS;
 }
@@ -142,7 +142,7 @@ INLINE __u8 checksums_of(frame_t *frame, const struct packet *p)
  * frame's interface (ip_forward=0), the lookup is repeated for lo, as for a local packet, which is also how IPVS sends. The
  * daemon enables forwarding on lo.
  */
-INLINE long look_up_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
+INLINE long lookup_route(frame_t *frame, const struct packet *p, const struct address *source, const struct address *destination,
 			  struct bpf_fib_lookup *fib)
 {
 	long result;
@@ -157,17 +157,17 @@ INLINE long look_up_route(frame_t *frame, const struct packet *p, const struct a
 }
 
 /* Whether the packet is addressed to this node. */
-NOINLINE int is_for_here(frame_t *frame, const struct packet *p)
+NOINLINE int is_local_destination(frame_t *frame, const struct packet *p)
 {
 	struct bpf_fib_lookup fib;
 
-	return fib_failure(look_up_route(frame, p, &p->source, &p->destination, &fib)) == PASS_LOCAL;
+	return fib_failure(lookup_route(frame, p, &p->source, &p->destination, &fib)) == PASS_LOCAL;
 }
 
 /* Whether the host has a policy (IPsec) for packets to the address. */
 INLINE int has_policy(const struct address *destination)
 {
-	struct scratch *work = the_scratch(0);
+	struct scratch *work = get_scratch(0);
 
 	if (!work)
 		return 0;
@@ -177,15 +177,15 @@ INLINE int has_policy(const struct address *destination)
 }
 
 /* Looks up route and neighbour in the kernel, and caches them if the neighbour is resolved. */
-NOINLINE enum reason look_up_neighbour(frame_t *frame, const struct packet *p, const struct address *source,
+NOINLINE enum reason lookup_neighbour(frame_t *frame, const struct packet *p, const struct address *source,
 				const struct address *destination, struct route *route)
 {
 	struct bpf_fib_lookup fib;
-	struct settings *settings = the_settings();
+	struct settings *settings = get_settings();
 	struct neighbour *neighbour = route->neighbour;
 	long result;
 
-	result = look_up_route(frame, p, source, destination, &fib);
+	result = lookup_route(frame, p, source, destination, &fib);
 	if (result == BPF_FIB_LKUP_RET_FRAG_NEEDED)
 		result = BPF_FIB_LKUP_RET_NO_NEIGH; /* a route with an MTU of 1: only the MTU is needed here */
 	route->through_kernel = has_policy(destination);
@@ -229,7 +229,7 @@ INLINE enum reason find_route(frame_t *frame, const struct packet *p, const stru
 		route->through_kernel = !!(route->neighbour->flags & THROUGH_KERNEL);
 		return GO_ON;
 	}
-	return look_up_neighbour(frame, p, source, destination, route);
+	return lookup_neighbour(frame, p, source, destination, route);
 }
 
 #endif
@@ -238,13 +238,13 @@ INLINE enum reason find_route(frame_t *frame, const struct packet *p, const stru
 GLOBAL __u32 path_mtu(__u32 number, __u32 mtu)
 {
 	struct server *s = bpf_map_lookup_elem(&servers, &number);
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 	struct path_mtu *path;
 
 	if (!s || !p)
 		return mtu;
 	path = bpf_map_lookup_elem(&path_mtus, &s->address);
-	return path && !past(path->expires, p->now) && (!mtu || path->mtu < mtu) ? path->mtu : mtu;
+	return path && !has_expired(path->expires, p->now) && (!mtu || path->mtu < mtu) ? path->mtu : mtu;
 }
 
 /* Whether the packet with `added` more bytes fits the route's MTU; of a GSO packet, each segment must fit. */
@@ -267,7 +267,7 @@ struct {
 	NUMBER(value_size, 4);
 } exits SEC(".maps"); /* interfaces that accept frames from XDP */
 
-INLINE int has_exit(const struct route *route)
+INLINE int can_redirect(const struct route *route)
 {
 	__u32 key = route->interface;
 
@@ -276,7 +276,7 @@ INLINE int has_exit(const struct route *route)
 #endif
 
 /* Sends the frame by `route`. Returns the program's return value. */
-INLINE int leave(frame_t *frame, struct route *route)
+INLINE int transmit(frame_t *frame, struct route *route)
 {
 	void *ethernet = frame_begin(frame);
 
@@ -289,7 +289,7 @@ INLINE int leave(frame_t *frame, struct route *route)
 	return bpf_redirect_map(&exits, route->interface, 0);
 #else
 	if (unlikely(route->through_kernel))
-		return hand_over(frame);
+		return send_through_stack(frame);
 	if (unlikely(route->renewed))
 		return bpf_redirect_neigh(route->interface, &route->next, sizeof(route->next), 0);
 	if (ethernet + ETHERNET > frame_end(frame) || !route->neighbour)

@@ -12,10 +12,10 @@
 #include "service.h"
 
 /* The verifier checks every iteration of a loop, but a global function only once, so long lists are scanned in chunks. */
-#define PART 32
+#define SCAN_CHUNK 32
 /* Maximum servers per service. */
 #define MAX_SERVERS 4096
-_Static_assert(MAX_SERVERS % PART == 0, "a list is scanned in whole chunks");
+_Static_assert(MAX_SERVERS % SCAN_CHUNK == 0, "a list is scanned in whole chunks");
 #define MAGLEV_KEY_1 2654435761ULL /* both words of the key, as in the kernel */
 
 struct server_list {
@@ -31,9 +31,9 @@ INLINE struct server_list server_list_of(__u64 range)
 	return r;
 }
 
-INLINE struct server *server_at(__u32 place, __u32 *number)
+INLINE struct server *server_at(__u32 position, __u32 *number)
 {
-	__u32 *found = bpf_map_lookup_elem(&server_lists, &place);
+	__u32 *found = bpf_map_lookup_elem(&server_lists, &position);
 
 	if (!found)
 		return 0;
@@ -46,26 +46,26 @@ INLINE int eligible(const struct server *s)
 	return s->weight && !s->overloaded;
 }
 
-/* rr: the next eligible server after the last pick, among the next PART; `walk.place` counts those seen. */
-GLOBAL __u32 rr_part(__u32 service_number)
+/* rr: the next eligible server after the last pick, among the next SCAN_CHUNK; `walk.position` counts those seen. */
+GLOBAL __u32 rr_chunk(__u32 service_number)
 {
 	struct service *service = service_at(service_number);
-	struct scratch *work = the_scratch(0);
-	__u32 place, number, i;
+	struct scratch *work = get_scratch(0);
+	__u32 position, number, i;
 	struct server_list r;
 
 	if (!service || !work)
 		return 0;
 	r = server_list_of(service->server_list);
-	for (i = 0; i < PART; i++) {
+	for (i = 0; i < SCAN_CHUNK; i++) {
 		struct server *s;
 
-		if (work->walk.place >= r.count)
+		if (work->walk.position >= r.count)
 			break;
-		place = (service->cursor + work->walk.place++) % r.count;
-		s = server_at(r.first + place, &number);
+		position = (service->cursor + work->walk.position++) % r.count;
+		s = server_at(r.first + position, &number);
 		if (s && eligible(s)) {
-			service->cursor = place + 1;
+			service->cursor = position + 1;
 			return number;
 		}
 	}
@@ -75,15 +75,15 @@ GLOBAL __u32 rr_part(__u32 service_number)
 /* rr: one round. */
 GLOBAL __u32 pick_rr(__u32 service_number)
 {
-	struct scratch *work = the_scratch(0);
+	struct scratch *work = get_scratch(0);
 	__u32 number, i;
 
 	if (!work)
 		return 0;
-	work->walk.place = 0;
-	for (i = 0; i < MAX_SERVERS / PART; i++) {
-		number = rr_part(service_number);
-		if (number || work->walk.place != (i + 1) * PART)
+	work->walk.position = 0;
+	for (i = 0; i < MAX_SERVERS / SCAN_CHUNK; i++) {
+		number = rr_chunk(service_number);
+		if (number || work->walk.position != (i + 1) * SCAN_CHUNK)
 			return number;
 	}
 	return 0;
@@ -97,23 +97,23 @@ INLINE __u32 lowered(__u32 threshold, __u32 heaviest, __u32 step)
 	return threshold - (threshold - heaviest + step - 1) / step * step;
 }
 
-/* wrr: the first of the next PART servers whose weight is at least the threshold, or 0. */
-GLOBAL __u32 wrr_part(__u32 service_number)
+/* wrr: the first of the next SCAN_CHUNK servers whose weight is at least the threshold, or 0. */
+GLOBAL __u32 wrr_chunk(__u32 service_number)
 {
 	struct service *service = service_at(service_number);
-	struct scratch *work = the_scratch(0);
+	struct scratch *work = get_scratch(0);
 	struct server_list r;
 	__u32 number, i;
 
 	if (!service || !work)
 		return 0;
 	r = server_list_of(service->server_list);
-	for (i = 0; i < PART; i++) {
+	for (i = 0; i < SCAN_CHUNK; i++) {
 		struct server *s;
 
-		if (work->walk.place >= r.count)
+		if (work->walk.position >= r.count)
 			break;
-		s = server_at(r.first + work->walk.place++, &number);
+		s = server_at(r.first + work->walk.position++, &number);
 		if (!s || !eligible(s))
 			continue;
 		if (s->weight > work->walk.heaviest)
@@ -127,15 +127,15 @@ GLOBAL __u32 wrr_part(__u32 service_number)
 /* wrr: the first such server up to the end of the list, or 0. */
 GLOBAL __u32 walk_to_end(__u32 service_number)
 {
-	struct scratch *work = the_scratch(0);
+	struct scratch *work = get_scratch(0);
 	__u32 number, first, i;
 
 	if (!work)
 		return 0;
-	for (i = 0; i < MAX_SERVERS / PART; i++) {
-		first = work->walk.place;
-		number = wrr_part(service_number);
-		if (number || work->walk.place != first + PART)
+	for (i = 0; i < MAX_SERVERS / SCAN_CHUNK; i++) {
+		first = work->walk.position;
+		number = wrr_chunk(service_number);
+		if (number || work->walk.position != first + SCAN_CHUNK)
 			return number;
 	}
 	return 0;
@@ -149,22 +149,22 @@ GLOBAL __u32 walk_to_end(__u32 service_number)
 GLOBAL __u32 pick_wrr(__u32 service_number)
 {
 	struct service *service = service_at(service_number);
-	struct scratch *work = the_scratch(0);
+	struct scratch *work = get_scratch(0);
 	__u32 number, round;
 
 	if (!service || !work || !service->ceiling || !service->step)
 		return 0;
-	work->walk.place = service->cursor;
+	work->walk.position = service->cursor;
 	work->walk.threshold = service->threshold;
 	work->walk.heaviest = 0;
 	for (round = 0; round < 3; round++) {
 		number = walk_to_end(service_number);
 		if (number) {
-			service->cursor = work->walk.place;
+			service->cursor = work->walk.position;
 			service->threshold = work->walk.threshold;
 			return number;
 		}
-		work->walk.place = 0;
+		work->walk.position = 0;
 		work->walk.threshold = work->walk.threshold > service->step ? work->walk.threshold - service->step : service->ceiling;
 		if (round == 1)
 			work->walk.threshold = lowered(work->walk.threshold, work->walk.heaviest, service->step);
@@ -184,26 +184,26 @@ INLINE __u64 load_of(const struct server *s, __u32 scheduler, __u8 protocol)
 	return s->active + (protocol == IPPROTO_UDP ? s->inactive : 0) + 1;
 }
 
-/* Compares the next PART servers with the best so far. Returns a server only if it ends the search at once. */
-GLOBAL __u32 least_part(__u32 service_number)
+/* Compares the next SCAN_CHUNK servers with the best so far. Returns a server only if it ends the search at once. */
+GLOBAL __u32 least_chunk(__u32 service_number)
 {
 	struct service *service = service_at(service_number);
-	struct scratch *work = the_scratch(0);
+	struct scratch *work = get_scratch(0);
 	struct server_list r;
 	__u32 number, i;
 
 	if (!service || !work)
 		return 0;
 	r = server_list_of(service->server_list);
-	for (i = 0; i < PART; i++) {
+	for (i = 0; i < SCAN_CHUNK; i++) {
 		/* Read in every iteration, or the verifier would check each algorithm separately over the whole list. */
 		__u32 scheduler = *(volatile __u32 *)&service->scheduler;
 		struct server *s;
 		__u64 load, weight;
 
-		if (work->walk.place >= r.count)
+		if (work->walk.position >= r.count)
 			break;
-		s = server_at(r.first + work->walk.place++, &number);
+		s = server_at(r.first + work->walk.position++, &number);
 		if (!s || !eligible(s))
 			continue;
 		load = load_of(s, scheduler, service->protocol);
@@ -229,38 +229,38 @@ GLOBAL __u32 least_part(__u32 service_number)
  */
 GLOBAL __u32 pick_least(__u32 service_number)
 {
-	struct scratch *work = the_scratch(0);
+	struct scratch *work = get_scratch(0);
 	__u32 number, i;
 
 	if (!work)
 		return 0;
-	work->walk.best = work->walk.place = 0;
-	for (i = 0; i < MAX_SERVERS / PART; i++) {
-		number = least_part(service_number);
+	work->walk.best = work->walk.position = 0;
+	for (i = 0; i < MAX_SERVERS / SCAN_CHUNK; i++) {
+		number = least_chunk(service_number);
 		if (number)
 			return number;
-		if (work->walk.place != (i + 1) * PART)
+		if (work->walk.position != (i + 1) * SCAN_CHUNK)
 			break;
 	}
 	return work->walk.best;
 }
 
-INLINE __u32 eligible_at(__u32 place)
+INLINE __u32 eligible_at(__u32 position)
 {
 	__u32 number = 0;
-	struct server *s = server_at(place, &number);
+	struct server *s = server_at(position, &number);
 
 	return s && eligible(s) ? number : 0;
 }
 
-#define HASH_PART 16
+#define HASH_CHUNK 16
 
-/* The first eligible server in HASH_PART buckets from `bucket` on, of the table that begins at `first`. */
-GLOBAL __u32 hash_part(__u32 first, __u32 bucket)
+/* The first eligible server in HASH_CHUNK buckets from `bucket` on, of the table that begins at `first`. */
+GLOBAL __u32 hash_chunk(__u32 first, __u32 bucket)
 {
 	__u32 number, i;
 
-	for (i = 0; i < HASH_PART; i++) {
+	for (i = 0; i < HASH_CHUNK; i++) {
 		number = eligible_at(first + ((bucket + i) & 255));
 		if (number)
 			return number;
@@ -280,8 +280,8 @@ GLOBAL __u32 pick_hash(__u32 service_number, __u32 value)
 	number = eligible_at(first + bucket);
 	if (number || !(service->flags & SERVICE_FALLBACK))
 		return number;
-	for (i = 0; i < 256; i += HASH_PART) {
-		number = hash_part(first, 2 * bucket + i);
+	for (i = 0; i < 256; i += HASH_CHUNK) {
+		number = hash_chunk(first, 2 * bucket + i);
 		if (number)
 			return number;
 	}
@@ -289,16 +289,16 @@ GLOBAL __u32 pick_hash(__u32 service_number, __u32 value)
 }
 
 #define MAGLEV_TRIES 64 /* the kernel tries every slot; with half of the servers down, this many fail once in 10^19 */
-#define MAGLEV_PART 8
+#define MAGLEV_CHUNK 8
 
-/* The first eligible server of MAGLEV_PART further hashes of `value`, from the try `from` on. */
-GLOBAL __u32 maglev_part(__u32 first, __u32 size, __u32 value, __u32 from)
+/* The first eligible server of MAGLEV_CHUNK further hashes of `value`, from the try `from` on. */
+GLOBAL __u32 maglev_chunk(__u32 first, __u32 size, __u32 value, __u32 from)
 {
 	__u32 number, i;
 
 	if (!size)
 		return 0;
-	for (i = 0; i < MAGLEV_PART; i++) {
+	for (i = 0; i < MAGLEV_CHUNK; i++) {
 		number = eligible_at(first + maglev_hash(value + (from + i) % size, MAGLEV_KEY_1) % size);
 		if (number)
 			return number;
@@ -320,8 +320,8 @@ GLOBAL __u32 pick_maglev(__u32 service_number, __u32 value)
 	number = eligible_at(first + start);
 	if (number || !(service->flags & SERVICE_FALLBACK))
 		return number;
-	for (i = 0; i < MAGLEV_TRIES; i += MAGLEV_PART) {
-		number = maglev_part(first, size, value, start + i);
+	for (i = 0; i < MAGLEV_TRIES; i += MAGLEV_CHUNK) {
+		number = maglev_chunk(first, size, value, start + i);
 		if (number)
 			return number;
 	}

@@ -35,7 +35,7 @@ INLINE struct service *service_by_key(const struct service_key *key, __u32 *numb
 }
 
 #define FTP be16(21)
-#define FTP_LEAST_PORT 1024
+#define FTP_MIN_PORT 1024
 
 /* The index of the packet's service, or NOWHERE. */
 INLINE __u32 service_of(const struct packet *p)
@@ -57,7 +57,7 @@ INLINE __u32 service_of(const struct packet *p)
 		key.protocol = p->protocol;
 		s = service_by_key(&key, &number);
 	}
-	if (!s && p->protocol == IPPROTO_TCP && be16(p->destination_port) >= FTP_LEAST_PORT) {
+	if (!s && p->protocol == IPPROTO_TCP && be16(p->destination_port) >= FTP_MIN_PORT) {
 		key.port = FTP;
 		s = service_by_key(&key, &number);
 		if (s && !s->persistence)
@@ -74,7 +74,7 @@ INLINE __u32 service_of(const struct packet *p)
 
 GLOBAL __u32 find_service(void)
 {
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 
 	return p ? service_of(p) : NOWHERE;
 }

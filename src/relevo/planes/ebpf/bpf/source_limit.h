@@ -4,15 +4,15 @@
 #include "connection_create.h"
 #include "source_state.h"
 
-#define CENSUS_LIFE 30 /* seconds after which a census is stale, because the daemon is not running */
+#define CENSUS_TIMEOUT 30 /* seconds after which a census is stale, because the daemon is not running */
 
 /* Takes a token. Returns whether there was one. */
 INLINE int take_token(struct source *s, const struct limit *l, __u32 now, __u32 hz)
 {
-	__u64 most = (__u64)l->burst * hz, tokens = s->tokens + (__u64)(now - s->refilled) * l->rate;
+	__u64 maximum = (__u64)l->burst * hz, tokens = s->tokens + (__u64)(now - s->refilled) * l->rate;
 
-	if (tokens > most)
-		tokens = most;
+	if (tokens > maximum)
+		tokens = maximum;
 	s->refilled = now;
 	s->tokens = tokens < hz ? tokens : tokens - hz;
 	return tokens >= hz;
@@ -21,11 +21,11 @@ INLINE int take_token(struct source *s, const struct limit *l, __u32 now, __u32 
 /* A source's open connections: the last completed census, adjusted for connections opened and closed since it began. */
 INLINE __u32 open_connections(struct source *s, const struct census *c)
 {
-	struct share *last = share_of(s, c->done);
+	struct share *last = census_counts(s, c->done);
 	__s32 found = last->open + last->opened - last->ended;
 
 	if (c->begun != c->done) {
-		last = share_of(s, c->begun);
+		last = census_counts(s, c->begun);
 		found += last->opened - last->ended;
 	}
 	return found > 0 ? found : 0;
@@ -36,10 +36,10 @@ GLOBAL int exceeds_limit(__u32 service_number)
 {
 	struct limit *l = bpf_map_lookup_elem(&limits, &service_number);
 	struct service *service = service_at(service_number);
-	struct settings *settings = the_settings();
-	struct census *c = the_census();
-	struct packet *p = the_packet();
-	int reason = GO_ON, lasts;
+	struct settings *settings = get_settings();
+	struct census *c = get_census();
+	struct packet *p = get_packet();
+	int reason = GO_ON, creates_entry;
 	struct source *s;
 
 	if (!l || !service || !settings || !c || !p || !(service->flags & SERVICE_LIMITED) || p->allowed || may_open(p, service) != GO_ON)
@@ -47,14 +47,14 @@ GLOBAL int exceeds_limit(__u32 service_number)
 	s = source_of(service_number, l, &p->source, p->now, settings->hz);
 	if (!s)
 		return GO_ON;
-	lasts = !(service->flags & SERVICE_ONE_PACKET) || p->protocol != IPPROTO_UDP;
-	if (lasts && l->open && p->now - c->at < CENSUS_LIFE * settings->hz && open_connections(s, c) >= l->open)
+	creates_entry = !(service->flags & SERVICE_ONE_PACKET) || p->protocol != IPPROTO_UDP;
+	if (creates_entry && l->open && p->now - c->at < CENSUS_TIMEOUT * settings->hz && open_connections(s, c) >= l->open)
 		reason = DROP_SOURCE_OPEN;
 	else if (l->rate && !take_token(s, l, p->now, settings->hz))
 		reason = DROP_SOURCE_RATE;
 	if (reason == GO_ON) {
-		if (lasts)
-			ADD(share_of(s, c->begun)->opened, 1);
+		if (creates_entry)
+			ADD(census_counts(s, c->begun)->opened, 1);
 		return GO_ON;
 	}
 	ADD(s->refused, 1);
@@ -63,12 +63,12 @@ GLOBAL int exceeds_limit(__u32 service_number)
 	return reason;
 }
 
-/* Counts the connection in slot `place` in the current census, if it is open. */
-GLOBAL int count_open(__u32 place, __u32 now)
+/* Counts the connection in slot `slot_id` in the current census, if it is open. */
+GLOBAL int count_open(__u32 slot_id, __u32 now)
 {
-	const struct connection *e = at_place(place);
-	struct settings *settings = the_settings();
-	struct census *c = the_census();
+	const struct connection *e = entry_at(slot_id);
+	struct settings *settings = get_settings();
+	struct census *c = get_census();
 	struct source *s;
 	struct limit *l;
 	__u32 service;
@@ -80,6 +80,6 @@ GLOBAL int count_open(__u32 place, __u32 now)
 		return 0;
 	s = source_of(service, l, &e->client, now, settings->hz);
 	if (s)
-		share_of(s, c->begun)->open += 1;
+		census_counts(s, c->begun)->open += 1;
 	return 0;
 }

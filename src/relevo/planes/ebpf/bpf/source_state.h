@@ -8,14 +8,14 @@
 #pragma once
 #include "connection.h"
 
-INLINE struct census *the_census(void)
+INLINE struct census *get_census(void)
 {
 	__u32 key = 0;
 
 	return bpf_map_lookup_elem(&censuses, &key);
 }
 
-INLINE void describe_source(__u32 service, const struct limit *l, const struct address *client, struct source_key *key)
+INLINE void fill_source_key(__u32 service, const struct limit *l, const struct address *client, struct source_key *key)
 {
 	key->client.half[0] = client->half[0] & l->mask.half[0];
 	key->client.half[1] = client->half[1] & l->mask.half[1];
@@ -30,7 +30,7 @@ INLINE struct source *source_of(__u32 service, const struct limit *l, const stru
 	struct source_key key;
 	struct source *found;
 
-	describe_source(service, l, client, &key);
+	fill_source_key(service, l, client, &key);
 	found = bpf_map_lookup_elem(&sources, &key);
 	if (found)
 		return found;
@@ -41,7 +41,7 @@ INLINE struct source *source_of(__u32 service, const struct limit *l, const stru
 }
 
 /* The source's counts in census `number`, which start at 0. */
-INLINE struct share *share_of(struct source *s, __u32 number)
+INLINE struct share *census_counts(struct source *s, __u32 number)
 {
 	struct share *share = number & 1 ? &s->odd : &s->even;
 
@@ -55,7 +55,7 @@ INLINE struct share *share_of(struct source *s, __u32 number)
 /* Whether a connection is counted as open. A short UDP flow is open while its client may still be waiting for the reply. */
 INLINE int is_open(const struct settings *s, const struct connection *c, __u32 now)
 {
-	if (is_question(c))
+	if (is_short_flow(c))
 		return !is_answered(c) && is_recent(s, c, now);
 	return !(c->flags & CONNECTION_TEMPLATE) && (c->flags & CONNECTION_ACTIVE || c->state == STATE_UDP);
 }
@@ -75,9 +75,9 @@ INLINE struct limit *limit_of(const struct connection *c, __u32 *service)
 }
 
 /* Records that a connection was closed, or that a short UDP flow was answered. */
-NOINLINE int note_end(const struct connection *c)
+NOINLINE int record_close(const struct connection *c)
 {
-	struct census *census = the_census();
+	struct census *census = get_census();
 	struct source_key key;
 	struct source *s;
 	__u32 service;
@@ -85,9 +85,9 @@ NOINLINE int note_end(const struct connection *c)
 
 	if (!l || !census)
 		return 0;
-	describe_source(service, l, &c->client, &key);
+	fill_source_key(service, l, &c->client, &key);
 	s = bpf_map_lookup_elem(&sources, &key);
 	if (s)
-		ADD(share_of(s, census->begun)->ended, 1);
+		ADD(census_counts(s, census->begun)->ended, 1);
 	return 0;
 }

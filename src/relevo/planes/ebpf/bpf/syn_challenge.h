@@ -10,10 +10,10 @@
 #include "route.h"
 #include "service.h"
 
-#define PROOF_LIFE 600   /* seconds for which an address stays verified */
-#define SHIELD_HOLD 60   /* seconds for which the challenge stays active after the rate last exceeded the threshold */
-#define COOKIE_LIFE 8    /* seconds per period: a cookie is valid in its own period and in the next one */
-#define GUESSES 10000    /* invalid resets per second and CPU at which clients must pass two challenges */
+#define VERIFIED_TIMEOUT 600 /* seconds for which an address stays verified */
+#define CHALLENGE_HOLD 60    /* seconds for which the challenge stays active after the rate last exceeded the threshold */
+#define COOKIE_PERIOD 8      /* seconds per period: a cookie is valid in its own period and in the next one */
+#define GUESSES 10000        /* invalid resets per second and CPU at which clients must pass two challenges */
 
 INLINE struct guard *guard_at(__u32 service)
 {
@@ -21,7 +21,7 @@ INLINE struct guard *guard_at(__u32 service)
 }
 
 /* Builds the key that identifies a client: its IPv4 address, or the /64 prefix of its IPv6 address. */
-INLINE void describe_client(const struct packet *p, struct address *client)
+INLINE void fill_client_key(const struct packet *p, struct address *client)
 {
 	*client = p->source;
 	if (p->family == 6)
@@ -31,8 +31,8 @@ INLINE void describe_client(const struct packet *p, struct address *client)
 /* The cookie for the packet's addresses and ports in one time period. */
 GLOBAL __u32 cookie_of(__u32 period)
 {
-	struct shield_keys *keys = the_shield_keys();
-	struct packet *p = the_packet();
+	struct shield_keys *keys = get_shield_keys();
+	struct packet *p = get_packet();
 	struct sip sip;
 
 	if (!keys || !p)
@@ -47,11 +47,11 @@ GLOBAL __u32 cookie_of(__u32 period)
 
 INLINE __u32 period_of(const struct settings *s, const struct packet *p)
 {
-	return p->now / (COOKIE_LIFE * s->hz);
+	return p->now / (COOKIE_PERIOD * s->hz);
 }
 
 /* Returns the number of invalid resets on this CPU in the current second, after adding one if `wrong` is set. */
-INLINE __u32 guesses(const struct settings *s, const struct packet *p, int wrong)
+INLINE __u32 count_invalid_resets(const struct settings *s, const struct packet *p, int wrong)
 {
 	__u32 key = 0;
 	__u64 *value = bpf_map_lookup_elem(&guessed, &key);
@@ -70,59 +70,59 @@ INLINE __u32 guesses(const struct settings *s, const struct packet *p, int wrong
  * equal the cookie's. One guess in 32,768 succeeds, so during a guessing attack a second challenge uses the cookie's other 16
  * bits.
  */
-INLINE __u32 number_for(const struct settings *s, const struct packet *p, __u32 sequence)
+INLINE __u32 challenge_ack(const struct settings *s, const struct packet *p, __u32 sequence)
 {
 	__u32 cookie = cookie_of(period_of(s, p));
 
-	if (unlikely(p->standing == HALF_PROVEN))
+	if (unlikely(p->challenge_status == HALF_VERIFIED))
 		cookie >>= 16;
 	return sequence - ((sequence - cookie) & 0xffff);
 }
 
 /* Whether the packet's sender has recently passed the challenge. Stores the sender's status in the packet. */
-GLOBAL int is_known(void)
+GLOBAL int is_verified(void)
 {
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 	struct address client;
-	struct proof *proof;
+	struct verification *verification;
 
 	if (!p)
 		return 0;
-	describe_client(p, &client);
-	proof = bpf_map_lookup_elem(&proofs, &client);
-	p->standing = proof && !past(proof->expires, p->now) ? proof->standing : STRANGER;
-	return p->standing == PROVEN;
+	fill_client_key(p, &client);
+	verification = bpf_map_lookup_elem(&proofs, &client);
+	p->challenge_status = verification && !has_expired(verification->expires, p->now) ? verification->challenge_status : UNVERIFIED;
+	return p->challenge_status == VERIFIED;
 }
 
 #ifndef RELEVO_XDP
 
-/* Validates a reset, and returns the sender's new status: STRANGER unless `number` matches a challenge sent to it. */
-GLOBAL int accept_proof(__u32 number)
+/* Validates a reset, and returns the sender's new status: UNVERIFIED unless `number` matches a challenge sent to it. */
+GLOBAL int validate_response(__u32 number)
 {
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
-	__u32 present, former, known, second;
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
+	__u32 current, previous, verified, second;
 	struct address client;
-	struct proof proof;
+	struct verification verification;
 
 	if (!s || !p)
-		return STRANGER;
-	known = is_known();
-	present = cookie_of(period_of(s, p));
-	former = cookie_of(period_of(s, p) - 1);
+		return UNVERIFIED;
+	verified = is_verified();
+	current = cookie_of(period_of(s, p));
+	previous = cookie_of(period_of(s, p) - 1);
 	number &= 0xffff;
-	second = p->standing != STRANGER && (number == present >> 16 || number == former >> 16);
-	describe_client(p, &client);
-	if (!second && number != (present & 0xffff) && number != (former & 0xffff)) {
-		guesses(s, p, 1);
-		if (p->standing == HALF_PROVEN) /* require both in a row, so that an attacker must guess the pair */
+	second = p->challenge_status != UNVERIFIED && (number == current >> 16 || number == previous >> 16);
+	fill_client_key(p, &client);
+	if (!second && number != (current & 0xffff) && number != (previous & 0xffff)) {
+		count_invalid_resets(s, p, 1);
+		if (p->challenge_status == HALF_VERIFIED) /* require both in a row, so that an attacker must guess the pair */
 			bpf_map_delete_elem(&proofs, &client);
-		return STRANGER;
+		return UNVERIFIED;
 	}
-	proof.standing = known || second || guesses(s, p, 0) < GUESSES ? PROVEN : HALF_PROVEN;
-	proof.expires = p->now + PROOF_LIFE * s->hz;
-	bpf_map_update_elem(&proofs, &client, &proof, BPF_ANY);
-	return proof.standing;
+	verification.challenge_status = verified || second || count_invalid_resets(s, p, 0) < GUESSES ? VERIFIED : HALF_VERIFIED;
+	verification.expires = p->now + VERIFIED_TIMEOUT * s->hz;
+	bpf_map_update_elem(&proofs, &client, &verification, BPF_ANY);
+	return verification.challenge_status;
 }
 
 #endif
@@ -133,11 +133,11 @@ GLOBAL int accept_proof(__u32 number)
  * receives VLAN frames on the VLAN interface. The marker is an entry of `neighbours` with a multicast address, which no client or
  * server has.
  */
-INLINE struct neighbour *note_of(const struct packet *p, __u64 sender, __u32 interface, struct address *way)
+INLINE struct neighbour *challenge_marker(const struct packet *p, __u64 sender, __u32 interface, struct address *marker_key)
 {
-	way->half[0] = sender << 16 | 0xff;
-	way->half[1] = interface;
-	return neighbour_of(p, &p->destination, way);
+	marker_key->half[0] = sender << 16 | 0xff;
+	marker_key->half[1] = interface;
+	return neighbour_of(p, &p->destination, marker_key);
 }
 
 INLINE __u64 sender_of(frame_t *frame)
@@ -149,40 +149,40 @@ INLINE __u64 sender_of(frame_t *frame)
 
 #ifndef RELEVO_XDP
 
-GLOBAL int note_question(__u64 sender, __u32 interface)
+GLOBAL int mark_challenge_sent(__u64 sender, __u32 interface)
 {
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
-	struct neighbour *note;
-	struct address way;
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
+	struct neighbour *marker;
+	struct address marker_key;
 
 	if (!s || !p)
 		return 0;
-	note = note_of(p, sender, interface, &way);
-	if (note)
-		renew(note, s, p, &p->destination, &way);
+	marker = challenge_marker(p, sender, interface, &marker_key);
+	if (marker)
+		renew(marker, s, p, &p->destination, &marker_key);
 	return 0;
 }
 
 #else
 
-INLINE int was_asked(const struct packet *p, __u64 sender, __u32 interface)
+INLINE int tc_sent_challenge(const struct packet *p, __u64 sender, __u32 interface)
 {
-	struct address way;
-	struct neighbour *note = note_of(p, sender, interface, &way);
+	struct address marker_key;
+	struct neighbour *marker = challenge_marker(p, sender, interface, &marker_key);
 
-	return note && is_current(note, p, &p->destination, &way);
+	return marker && is_current(marker, p, &p->destination, &marker_key);
 }
 
 #endif
 
 /* Counts an unverified SYN to a service, and returns whether its challenge is active. Concurrent CPUs may lose a few counts. */
-INLINE int is_up(const struct settings *s, const struct packet *p, struct guard *g)
+INLINE int is_challenge_active(const struct settings *s, const struct packet *p, struct guard *g)
 {
 	__u32 passed = p->now - g->began;
 
 	if (p->origin == COPY) /* the packet was already counted before it went to the firewall */
-		return !g->above || (g->up && !past(g->until, p->now));
+		return !g->above || (g->up && !has_expired(g->until, p->now));
 	if (passed >= s->hz) {
 		g->rate = (g->strangers - g->before) * s->hz / passed;
 		g->before = g->strangers;
@@ -195,8 +195,8 @@ INLINE int is_up(const struct settings *s, const struct packet *p, struct guard 
 		if (!g->up)
 			g->since = p->now;
 		g->up = 1;
-		g->until = p->now + SHIELD_HOLD * s->hz;
-	} else if (g->up && past(g->until, p->now)) {
+		g->until = p->now + CHALLENGE_HOLD * s->hz;
+	} else if (g->up && has_expired(g->until, p->now)) {
 		g->up = 0;
 	}
 	return g->up;
@@ -209,17 +209,17 @@ INLINE int is_up(const struct settings *s, const struct packet *p, struct guard 
  * a challenge. Returns PASS_SLOW for work that TC does: counting the SYNs that activate the challenge, validating responses, and
  * one-packet scheduling, because a packet that XDP cannot send would be scheduled twice.
  */
-GLOBAL int meet_early(__u32 service_number, __u64 sender, __u32 interface)
+GLOBAL int check_flood_protection_xdp(__u32 service_number, __u64 sender, __u32 interface)
 {
 	struct service *service = service_at(service_number);
 	struct guard *g = guard_at(service_number);
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
 
 	if (!service || !g || !s || !p)
 		return PASS_SLOW;
 	if (p->flags & SETTING_LISTINGS) {
-		int access = access_of_source(0);
+		int access = lookup_access(0);
 
 		if (access != ACCESS_UNLISTED)
 			return access == ACCESS_DENIED ? DROP_DENIED : PASS_SLOW;
@@ -229,8 +229,8 @@ GLOBAL int meet_early(__u32 service_number, __u64 sender, __u32 interface)
 	if (service->flags & SERVICE_SYN_PROOF && p->protocol == IPPROTO_TCP && !(service->flags & SERVICE_CLOSED)) {
 		if ((p->tcp_flags & (TCP_SYN | TCP_ACK | TCP_RST)) != TCP_SYN)
 			return PASS_SLOW;
-		if (!is_known()) {
-			if (!g->up || !was_asked(p, sender, interface) || !is_up(s, p, g))
+		if (!is_verified()) {
+			if (!g->up || !tc_sent_challenge(p, sender, interface) || !is_challenge_active(s, p, g))
 				return PASS_SLOW;
 			ADD(g->asked, 1);
 			return REFUSED_STRANGER;
@@ -245,23 +245,23 @@ GLOBAL int meet_early(__u32 service_number, __u64 sender, __u32 interface)
  * Checks a segment that has no connection. Returns GO_ON if it may continue to the service, REFUSED_STRANGER for a SYN that gets
  * a challenge, or DROP_PROOF for a reset that is a valid response. `sequence` is the segment's sequence number.
  */
-GLOBAL int shield(__u32 service_number, __u32 sequence)
+GLOBAL int check_syn_challenge(__u32 service_number, __u32 sequence)
 {
 	struct service *service = service_at(service_number);
 	struct guard *g = guard_at(service_number);
-	struct settings *s = the_settings();
-	struct packet *p = the_packet();
+	struct settings *s = get_settings();
+	struct packet *p = get_packet();
 
 	if (!service || !g || !s || !p || !(service->flags & SERVICE_SYN_PROOF) || service->flags & SERVICE_CLOSED)
 		return GO_ON;
 	if (p->tcp_flags & TCP_RST) {
-		int standing = p->tcp_flags & TCP_ACK ? STRANGER : accept_proof(sequence);
+		int challenge_status = p->tcp_flags & TCP_ACK ? UNVERIFIED : validate_response(sequence);
 
-		if (standing == PROVEN)
+		if (challenge_status == VERIFIED)
 			ADD(g->proven, 1);
-		return standing == STRANGER ? GO_ON : DROP_PROOF;
+		return challenge_status == UNVERIFIED ? GO_ON : DROP_PROOF;
 	}
-	if (!(p->tcp_flags & TCP_SYN) || is_known() || !is_up(s, p, g))
+	if (!(p->tcp_flags & TCP_SYN) || is_verified() || !is_challenge_active(s, p, g))
 		return GO_ON;
 	if (p->tcp_flags & TCP_ACK) /* a SYN-ACK may be another node's challenge, and must not get one in return */
 		return PASS_NO_CONNECTION;

@@ -8,15 +8,15 @@
 #include "syn_challenge.h"
 
 /* Writes a SYN-ACK with an invalid acknowledgement. It has a normal window, which firewalls use to check later segments. */
-INLINE int write_question(struct tcphdr *tcp, const struct packet *p)
+INLINE int write_challenge(struct tcphdr *tcp, const struct packet *p)
 {
-	struct settings *s = the_settings();
+	struct settings *s = get_settings();
 	__u32 sequence = be32(tcp->seq), number;
 	__u16 *words = (void *)tcp;
 
 	if (!s)
 		return 0;
-	number = number_for(s, p, sequence);
+	number = challenge_ack(s, p, sequence);
 	if (number - sequence - 1 < p->length) /* once in 2^32: the client would accept it as a valid acknowledgement */
 		return 0;
 	tcp->source = p->destination_port;
@@ -31,24 +31,24 @@ INLINE int write_question(struct tcphdr *tcp, const struct packet *p)
 
 #ifdef RELEVO_XDP
 
-#define LEAST_FRAME 60 /* minimum Ethernet frame: the NIC may not pad frames that XDP sends */
+#define MIN_FRAME 60 /* minimum Ethernet frame: the NIC may not pad frames that XDP sends */
 
 /* Turns an unverified client's SYN into a challenge, and sends it back. Returns the XDP action. */
-NOINLINE int ask(frame_t *frame, const struct packet *p)
+NOINLINE int send_challenge(frame_t *frame, const struct packet *p)
 {
-	__u32 header = ip_header(p), length = ETHERNET + header + sizeof(struct tcphdr), present = frame_length(frame) + ETHERNET;
+	__u32 header = ip_header(p), length = ETHERNET + header + sizeof(struct tcphdr), current = frame_length(frame) + ETHERNET;
 	struct tcphdr *tcp;
 
 	if (p->l4 != ETHERNET + header) /* as at TC: with IP options, the TCP header has no fixed offset */
 		return XDP_DROP;
-	if (length < LEAST_FRAME)
-		length = LEAST_FRAME;
-	if (present > length && bpf_xdp_adjust_tail(frame, (int)length - (int)present))
+	if (length < MIN_FRAME)
+		length = MIN_FRAME;
+	if (current > length && bpf_xdp_adjust_tail(frame, (int)length - (int)current))
 		return XDP_DROP;
 	if (!write_ip(frame, p, &p->destination, &p->source, IPPROTO_TCP, sizeof(*tcp)))
 		return XDP_DROP;
 	tcp = frame_begin(frame) + ETHERNET + (p->family == 4 ? sizeof(struct iphdr) : sizeof(struct ipv6hdr));
-	if ((void *)(tcp + 1) > frame_end(frame) || !write_question(tcp, p))
+	if ((void *)(tcp + 1) > frame_end(frame) || !write_challenge(tcp, p))
 		return XDP_DROP;
 	tcp->check = 0;
 	tcp->check = (__sum16)~fold_16(sum_pseudo(&p->source, &p->destination, IPPROTO_TCP, sizeof(*tcp)) + sum_words((void *)tcp, 10));

@@ -24,7 +24,7 @@
 #define LAST_SYNC_RETRIES 3
 #define LAST_SYNC_TICK_BITS 14
 #define TICKS_MAX (1 << (LAST_SYNC_TICK_BITS - 1)) /* half of the range: longer times are clamped to it */
-#define TICKS_ASKEW 4                     /* another CPU's clock may be ahead by this much */
+#define MAX_TICK_SKEW 4                     /* another CPU's clock may be ahead by this much */
 
 /* Returns the time `now` as `last_sync` stores it; never 0. */
 INLINE __u16 last_sync_time(const struct settings *s, __u32 now)
@@ -38,7 +38,7 @@ INLINE __u32 ticks_since(__u16 last_sync, __u16 time)
 {
 	__u32 ticks = (__u16)(time - (last_sync & ~LAST_SYNC_RETRIES)) >> 2;
 
-	return ticks < (1 << LAST_SYNC_TICK_BITS) - TICKS_ASKEW ? ticks : 0;
+	return ticks < (1 << LAST_SYNC_TICK_BITS) - MAX_TICK_SKEW ? ticks : 0;
 }
 
 INLINE __u32 in_ticks(const struct settings *s, __u32 jiffies)
@@ -63,7 +63,7 @@ INLINE __u32 sync_flags(const struct connection *e, const struct server *s)
 	return e->flags & CONNECTION_ACTIVE ? flags : flags | SYNC_INACTIVE;
 }
 
-INLINE void write_ends(struct sync_entry *entry, const struct connection *e, const struct server *s, __be32 mark)
+INLINE void write_sync_addresses(struct sync_entry *entry, const struct connection *e, const struct server *s, __be32 mark)
 {
 	__be32 *v4 = (__be32 *)entry->addresses;
 
@@ -111,9 +111,9 @@ enum export_result { NOTHING_TO_EXPORT, EXPORTED, RING_FULL };
 /* Writes the entry in slot `number` into the ring, using scratch buffer `scratch`. Returns an enum export_result. */
 GLOBAL int export_connection(__u32 number, __u32 scratch)
 {
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(scratch);
-	struct connection *e = at_place(number);
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(scratch);
+	struct connection *e = entry_at(number);
 	struct sync_entry *entry;
 	struct service *service;
 	struct server *s;
@@ -149,7 +149,7 @@ GLOBAL int export_connection(__u32 number, __u32 scratch)
 		entry->state = e->state == STATE_UDP ? 0 : be16(e->state);
 		entry->seconds = be32(settings->timeout[e->state & (TIMEOUTS - 1)] / settings->hz);
 	}
-	write_ends(entry, e, s, mark);
+	write_sync_addresses(entry, e, s, mark);
 	failed = entry->type ? bpf_ringbuf_output(&sync_ring, entry, SYNC_V6, 0) : bpf_ringbuf_output(&sync_ring, entry, SYNC_V4, 0);
 	if (failed)
 		return RING_FULL;
@@ -242,9 +242,9 @@ INLINE void export_due(__u32 number, struct connection *e, int due)
 /* Exports the connection in slot `number`, and its template, if a sync is due. `changed`: the last packet changed its state. */
 GLOBAL int maybe_sync(__u32 number, __u32 changed)
 {
-	struct connection *e = at_place(number), *template;
-	struct settings *settings = the_settings();
-	struct packet *p = the_packet();
+	struct connection *e = entry_at(number), *template;
+	struct settings *settings = get_settings();
+	struct packet *p = get_packet();
 	int due, template_export;
 	__u16 time;
 

@@ -6,7 +6,7 @@
 #define TCP_LISTEN 10 /* the kernel's value for this state */
 
 /* Fills in `tuple` for a socket lookup. Returns its length. */
-INLINE __u32 describe_ends(struct bpf_sock_tuple *tuple, const struct packet *p, const struct address *to, __be16 port)
+INLINE __u32 fill_socket_tuple(struct bpf_sock_tuple *tuple, const struct packet *p, const struct address *to, __be16 port)
 {
 	if (is_v4(to)) {
 		tuple->ipv4.saddr = get_v4(&p->source);
@@ -27,7 +27,7 @@ NOINLINE int is_expected(frame_t *frame, const struct packet *p)
 {
 	struct bpf_sock_tuple tuple = {};
 	struct bpf_sock *socket;
-	__u32 length = describe_ends(&tuple, p, &p->destination, p->destination_port);
+	__u32 length = fill_socket_tuple(&tuple, p, &p->destination, p->destination_port);
 	int found;
 
 	socket = bpf_skc_lookup_tcp(frame, &tuple, length, BPF_F_CURRENT_NETNS, 0);
@@ -43,11 +43,11 @@ NOINLINE int is_expected(frame_t *frame, const struct packet *p)
  * local, this node is taking over. The local stack would reply with a reset, so the packet is dropped and the client retransmits
  * it. A node that is also a real server always has the VIP, and must accept the packets that the master forwards to it.
  */
-NOINLINE enum reason closed(frame_t *frame, struct job *job)
+NOINLINE enum reason handle_closed_service(frame_t *frame, struct job *job)
 {
 	struct packet *p = job->packet;
 
-	if (!is_for_here(frame, p))
+	if (!is_local_destination(frame, p))
 		return PASS_CLOSED;
 	if (!(p->flags & SETTING_SERVES_ITSELF))
 		return DROP_NOT_YET;
@@ -71,7 +71,7 @@ NOINLINE void deliver(frame_t *frame, struct job *job)
 		return;
 	if (!(p->tcp_flags & TCP_SYN) && is_expected(frame, p))
 		return;
-	length = describe_ends(&tuple, p, &s->address, s->port ? s->port : p->destination_port);
+	length = fill_socket_tuple(&tuple, p, &s->address, s->port ? s->port : p->destination_port);
 	socket = bpf_sk_lookup_tcp(frame, &tuple, length, BPF_F_CURRENT_NETNS, 0);
 	if (!socket)
 		return;
@@ -82,11 +82,11 @@ NOINLINE void deliver(frame_t *frame, struct job *job)
 /* Fragments or drops the packet, or turns it into a reply, by its `reason`. */
 NOINLINE int refuse(frame_t *frame)
 {
-	struct packet *p = the_packet();
+	struct packet *p = get_packet();
 
 	if (!p)
 		return TC_ACT_SHOT;
-	if (p->reason == AGAIN_CUT && !cut(frame))
+	if (p->reason == AGAIN_CUT && !fragment_packet(frame))
 		p->reason = p->fragment == LATER_FRAGMENT ? DROP_TOO_BIG : REFUSED_TOO_BIG;
 	count(p->reason);
 	return p->reason < DROP_TABLE_FULL ? reply(frame) : TC_ACT_SHOT;
@@ -102,16 +102,17 @@ NOINLINE int send_back(frame_t *frame, struct job *job)
 
 	if (frame->ifindex != LOOPBACK && !has_policy(&p->source))
 		return bpf_redirect(frame->ifindex, 0);
-	return find_route(frame, p, &p->destination, &p->source, &job->route) == GO_ON ? leave(frame, &job->route) : hand_over(frame);
+	return find_route(frame, p, &p->destination, &p->source, &job->route) == GO_ON ? transmit(frame, &job->route)
+										       : send_through_stack(frame);
 }
 
 /* Packets that are not ours continue to the next program (TC_ACT_UNSPEC, which equals TCX_NEXT). */
 INLINE int finish(frame_t *frame, struct job *job, enum reason reason)
 {
 	if (likely(reason == GO_ON))
-		return leave(frame, &job->route);
+		return transmit(frame, &job->route);
 	if (unlikely(reason == PASS_CLOSED))
-		reason = closed(frame, job);
+		reason = handle_closed_service(frame, job);
 	if (unlikely(reason == PASS_LOCAL))
 		deliver(frame, job);
 	if (reason < REFUSED_NO_DESTINATION) {
@@ -138,7 +139,7 @@ INLINE int drop_priority_tag(frame_t *frame)
  * Returns the origin of a copy whose original the firewall has admitted, or FINISHED for any other copy, including another
  * daemon's. An admitted copy is signed and gets the firewall mark, and any fragments that are created from it inherit both.
  */
-INLINE enum origin redeem(frame_t *frame)
+INLINE enum origin redeem_ticket(frame_t *frame)
 {
 	__u32 ticket = frame->hash;
 	struct admission *admission = bpf_map_lookup_elem(&admissions, &ticket);
@@ -163,8 +164,8 @@ NOINLINE enum origin receive(frame_t *frame)
 {
 	enum origin origin = origin_on_lo(frame);
 
-	if (origin == UNDECIDED)
-		origin = redeem(frame);
+	if (origin == PENDING_COPY)
+		origin = redeem_ticket(frame);
 	if (origin >= COPY)
 		bpf_skb_change_type(frame, PACKET_HOST);
 	return origin;
@@ -181,29 +182,29 @@ int relevo_tc(struct __sk_buff *frame)
 {
 	struct job job = {};
 
-	job.packet = the_packet();
-	job.settings = the_settings();
+	job.packet = get_packet();
+	job.settings = get_settings();
 	if (!job.packet || !job.settings)
 		return TC_ACT_UNSPEC;
-	job.packet->origin = likely(frame->ifindex != LOOPBACK) ? OUTSIDE : receive(frame);
+	job.packet->origin = likely(frame->ifindex != LOOPBACK) ? EXTERNAL : receive(frame);
 	if (job.packet->origin == FINISHED || is_foreign(frame))
 		return TC_ACT_UNSPEC;
 	return finish(frame, &job, balance(frame, &job));
 }
 
-#define LATE_LIFE 30 /* seconds: older packets are dropped, because the client has given up */
+#define LATE_TIMEOUT 30 /* seconds: older packets are dropped, because the client has given up */
 
 /* Reinjects a record of the ring `late`, or a fragment of it, on lo as an admitted copy. The daemon runs this program. */
 SEC("tc")
 int relevo_resume(struct __sk_buff *frame)
 {
 	struct late_packet *header = frame_begin(frame);
-	struct settings *settings = the_settings();
+	struct settings *settings = get_settings();
 
 	if (!settings || (void *)(header + 1) > frame_end(frame))
 		return TC_ACT_SHOT;
 	frame->mark = header->mark;
-	if ((__u32)bpf_jiffies64() - header->admitted > LATE_LIFE * settings->hz || !sign(frame, header->origin) ||
+	if ((__u32)bpf_jiffies64() - header->admitted > LATE_TIMEOUT * settings->hz || !sign(frame, header->origin) ||
 	    bpf_clone_redirect(frame, LOOPBACK, BPF_F_INGRESS))
 		count(DROP_LATE);
 	return TC_ACT_OK;
@@ -218,4 +219,4 @@ int name_types(struct bpf_sock *socket)
 	return 0;
 }
 
-char terms[] SEC("license") = "Dual BSD/GPL";
+char license_string[] SEC("license") = "Dual BSD/GPL";

@@ -125,13 +125,13 @@ INLINE void mark_assured(const struct connection *e, __u32 master)
 		template->flags |= CONNECTION_ASSURED;
 }
 
-/* Moves the entry in slot `number` from state `former` to `state` and corrects the counters. Only the first CPU succeeds. */
-GLOBAL int change_state(__u32 number, __u32 former, __u32 state)
+/* Moves the entry in slot `number` from state `previous` to `state` and corrects the counters. Only the first CPU succeeds. */
+GLOBAL int change_state(__u32 number, __u32 previous, __u32 state)
 {
 	__u32 bucket = number / BUCKET_SLOTS, slot = number % BUCKET_SLOTS, was = 0, is = 0, moved = 0, master = 0;
 	struct bucket *b = bpf_map_lookup_elem(&buckets, &bucket);
-	struct settings *settings = the_settings();
-	struct scratch *work = the_scratch(0);
+	struct settings *settings = get_settings();
+	struct scratch *work = get_scratch(0);
 	struct connection *e;
 	struct server *server;
 
@@ -139,7 +139,7 @@ GLOBAL int change_state(__u32 number, __u32 former, __u32 state)
 		return 0;
 	e = &b->slot[slot];
 	bpf_spin_lock(&b->lock);
-	if (b->tag[slot] && e->state == (__u8)former) {
+	if (b->tag[slot] && e->state == (__u8)previous) {
 		was = e->flags;
 		is = is_active_state(state) ? was | CONNECTION_ACTIVE : was & ~CONNECTION_ACTIVE;
 		e->state = state;
@@ -153,14 +153,14 @@ GLOBAL int change_state(__u32 number, __u32 former, __u32 state)
 	if (!moved)
 		return 0;
 	if (unlikely(settings->flags & SETTING_LIMITS) && was & ~is & CONNECTION_ACTIVE)
-		note_end(e);
+		record_close(e);
 	if (state == STATE_ESTABLISHED)
 		mark_assured(e, master);
 	else if (is_closed_state(state))
 		release_template(e, master);
 	bucket = e->server;
 	server = bpf_map_lookup_elem(&servers, &bucket);
-	if (server && counts_for(server, e->generation) && ((was ^ is) & CONNECTION_ACTIVE)) {
+	if (server && counts_generation(server, e->generation) && ((was ^ is) & CONNECTION_ACTIVE)) {
 		int step = is & CONNECTION_ACTIVE ? 1 : -1;
 
 		ADD(server->active, step);
@@ -169,11 +169,11 @@ GLOBAL int change_state(__u32 number, __u32 former, __u32 state)
 	return 0;
 }
 
-/* Counts a server's datagram for the UDP flow in slot `place`, up to the third. */
-GLOBAL int count_answer(__u32 place)
+/* Counts a server's datagram for the UDP flow in slot `slot_id`, up to the third. */
+GLOBAL int count_udp_reply(__u32 slot_id)
 {
-	struct connection *e = at_place(place);
-	struct packet *p = the_packet();
+	struct connection *e = entry_at(slot_id);
+	struct packet *p = get_packet();
 
 	if (!e || !p || p->fragment == LATER_FRAGMENT)
 		return 0;
@@ -183,13 +183,13 @@ GLOBAL int count_answer(__u32 place)
 		return 0;
 	}
 	e->flags |= CONNECTION_ASSURED;
-	if (unlikely(p->flags & SETTING_LIMITS) && is_question(e))
-		note_end(e);
+	if (unlikely(p->flags & SETTING_LIMITS) && is_short_flow(e))
+		record_close(e);
 	return 0;
 }
 
 /* Updates state, timeout and counters for a packet of an existing connection, and exports the connection if due. */
-INLINE void advance(const struct settings *s, const struct packet *p, __u32 place, struct connection *e, enum direction direction)
+INLINE void advance(const struct settings *s, const struct packet *p, __u32 slot_id, struct connection *e, enum direction direction)
 {
 	__u8 state = e->state, next = state;
 	__u32 expires;
@@ -204,13 +204,13 @@ INLINE void advance(const struct settings *s, const struct packet *p, __u32 plac
 		if (unlikely(!is_plain) && p->fragment != LATER_FRAGMENT)
 			next = next_tcp_state(s, state, p->tcp_flags, view);
 	} else if (direction == TO_CLIENT && unlikely(!(e->flags & CONNECTION_STREAM))) {
-		count_answer(place);
+		count_udp_reply(slot_id);
 	}
 	expires = expiry(s, next, p->now);
 	if (e->expires != expires)
 		e->expires = expires; /* write at most once per jiffy, so that the cache line stays shared */
 	if (unlikely(next != state))
-		change_state(place, state, next);
+		change_state(slot_id, state, next);
 	if (unlikely(p->flags & SETTING_SYNC) && (direction == TO_SERVER || next != state))
-		maybe_sync(place, next != state);
+		maybe_sync(slot_id, next != state);
 }

@@ -20,16 +20,16 @@ int relevo_xdp(struct xdp_md *frame)
 	struct job job = {};
 	enum reason reason;
 
-	job.packet = the_packet();
-	job.settings = the_settings();
+	job.packet = get_packet();
+	job.settings = get_settings();
 	if (!job.packet || !job.settings)
 		return XDP_PASS;
 	reason = balance(frame, &job);
 	if (likely(reason == GO_ON))
-		return leave(frame, &job.route);
+		return transmit(frame, &job.route);
 	if (is_final(reason)) {
 		count(reason);
-		return reason == REFUSED_STRANGER ? ask(frame, job.packet) : XDP_DROP;
+		return reason == REFUSED_STRANGER ? send_challenge(frame, job.packet) : XDP_DROP;
 	}
 	return XDP_PASS;
 }
@@ -41,4 +41,4 @@ int relevo_pass(struct xdp_md *frame)
 	return XDP_PASS;
 }
 
-char terms[] SEC("license") = "Dual BSD/GPL";
+char license_string[] SEC("license") = "Dual BSD/GPL";
