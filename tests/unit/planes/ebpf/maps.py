@@ -1,4 +1,4 @@
-"""An instance of the ebpf plane whose maps are plain memory: for what user space writes, without a kernel that reads it."""
+"""A fake eBPF instance whose maps are plain memory, for testing what user space writes without loading any program."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MOST_MAPPED = 1 << 20
 
 
 class Array(Map):
-    """A mappable array. Its memory is a file, of which ``Map.mapped`` maps parts as it does of a real one."""
+    """A mappable array backed by a memfd, which ``Map.mapped`` maps like a real BPF array."""
 
     def __init__(self, value_size: int, max_entries: int) -> None:
         self.value_size, self.max_entries = value_size, max_entries
@@ -72,7 +72,7 @@ class Hash(Map):
 
 
 class MemoryInstance(Instance):
-    """What only programs can do is left out: there are no connections, and time stands still."""
+    """An instance without programs: it has no connections, and its clock is constant."""
 
     def jiffies(self) -> int:
         return 5_000_000

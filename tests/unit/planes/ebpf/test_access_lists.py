@@ -1,4 +1,4 @@
-"""Prefixes that a command and a file disagree about, and lists that replace each other."""
+"""Deny and allow lists: conflicts between commands and files, and replacement of a list."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from relevo.planes.ebpf.access_lists import AccessLists
 from tests.unit.planes.ebpf.maps import instance
 
 
-def test_what_a_command_has_listed_stays_whatever_files_say() -> None:
-    """The customer whom an administrator has let in is still on the list that was published last night."""
+def test_command_entry_overrides_list_file() -> None:
+    """An administrator has allowed a customer who is still on last night's published deny list."""
     memory = instance()
     lists = AccessLists(memory)
     lists.change(AccessChange(allow=("192.0.2.7",)))
@@ -19,16 +19,18 @@ def test_what_a_command_has_listed_stays_whatever_files_say() -> None:
         lists.read(AccessPart(access=Access.DENY, file="list", lines=b"192.0.2.7\n192.0.2.8\n"))
         listed = {(each.prefix, each.access, each.from_file) for each in lists.listings(9).first}
         assert listed == {("192.0.2.7", Access.ALLOW, False), ("192.0.2.8", Access.DENY, True)}
-        lists = AccessLists(memory)  # the next daemon's
+        lists = AccessLists(memory)  # simulates a daemon restart
     memory.close()
 
 
-def test_a_file_without_any_right_line_replaces_no_list_and_an_empty_one_does() -> None:
+def test_invalid_file_keeps_previous_list_and_empty_file_clears_it() -> None:
     memory = instance()
     lists = AccessLists(memory)
     lists.read(AccessPart(access=Access.DENY, file="list", lines=b"192.0.2.7\n"))
     told = lists.read(AccessPart(access=Access.DENY, file="list", lines=b"<html>\n"))
-    assert told.mistakes == "line 1 has no address or prefix; as no line is right, what it had before counts"
+    assert (
+        told.mistakes == "line 1 has no valid address or prefix; the file has no valid line, so the previous list stays in effect"
+    )
     assert [listed.prefix for listed in lists.listings(9).first] == ["192.0.2.7"]
     lists.read(AccessPart(access=Access.DENY, file="list", lines=b"# nobody\n"))
     assert lists.listings(9).first == ()
@@ -36,7 +38,7 @@ def test_a_file_without_any_right_line_replaces_no_list_and_an_empty_one_does() 
 
 
 def read(lists: AccessLists, *parts: range, access: Access = Access.DENY) -> None:
-    """A file with the addresses of 192.0.2.0/24 that have these numbers."""
+    """Load a list file, in chunks, with the addresses in 192.0.2.0/24 that end in these numbers."""
     for part in parts:
         lines = "".join(f"192.0.2.{number}\n" for number in part).encode()
         lists.read(AccessPart(access=access, file="list", lines=lines, first=part is parts[0], last=part is parts[-1]))
@@ -46,7 +48,7 @@ def numbers(lists: AccessLists, access: Access = Access.DENY) -> list[int]:
     return sorted(int(listing.prefix.split(".")[3]) for listing in lists.listings(99).first if listing.access is access)
 
 
-def test_a_list_that_fills_the_map_is_replaced_by_another_and_one_without_room_changes_nothing() -> None:
+def test_full_list_can_be_replaced_and_oversized_list_changes_nothing() -> None:
     memory = instance()
     memory.maps["listings"].max_entries = 10
     lists = AccessLists(memory)
@@ -54,9 +56,9 @@ def test_a_list_that_fills_the_map_is_replaced_by_another_and_one_without_room_c
     read(lists, range(9))
     read(lists, range(7, 12), range(12, 16))
     for parts in ((range(20, 25), range(25, 30)), (range(20, 40), range(40, 41))):
-        with pytest.raises(PlaneError, match="no more than 10 prefixes can be listed: what was listed before counts"):
+        with pytest.raises(PlaneError, match="the access lists are limited to 10 prefixes; the previous lists stay in effect"):
             read(lists, *parts)
-    with pytest.raises(PlaneError, match="no more than 10"):
+    with pytest.raises(PlaneError, match="limited to 10 prefixes"):
         lists.change(AccessChange(allow=("192.0.2.7", "192.0.2.50")))
     assert (numbers(lists), lists.counts()) == ([*range(7, 16), 99], (10, 0))
     lists.change(AccessChange(allow=("192.0.2.7",)))
@@ -65,7 +67,7 @@ def test_a_list_that_fills_the_map_is_replaced_by_another_and_one_without_room_c
     memory.close()
 
 
-def test_a_file_whose_end_never_comes_changes_nothing() -> None:
+def test_incomplete_file_changes_nothing() -> None:
     memory = instance()
     lists = AccessLists(memory)
     read(lists, range(2))
@@ -74,8 +76,8 @@ def test_a_file_whose_end_never_comes_changes_nothing() -> None:
     memory.close()
 
 
-def test_who_is_in_both_files_is_allowed_after_each_of_them() -> None:
-    """Denied for a moment at each reload, he would lose his connections."""
+def test_prefix_in_both_files_stays_allowed_throughout_reload() -> None:
+    """A client that was briefly denied during each reload would lose its connections."""
     memory = instance()
     lists = AccessLists(memory)
     read(lists, range(3))

@@ -1,4 +1,4 @@
-"""Programs that the kernel refuses."""
+"""Loading when the kernel rejects a program."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from relevo.planes.ebpf.map_sizes import Sizes
 
 
 class Refused:
-    """An object whose maps are made before the kernel refuses the next object."""
+    """A fake BPF object. The objects before ``xdp`` load and create maps, and ``xdp`` is rejected."""
 
     def __init__(self, file: Path) -> None:
         self._name = file.name.partition(".")[0]
@@ -35,8 +35,8 @@ class Refused:
     def close(self) -> None: ...
 
 
-def test_a_refused_program_leaves_no_descriptor_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The balancer tries again and again, and may open so many files only."""
+def test_rejected_program_leaks_no_descriptors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The balancer process retries the load, so a leak would exhaust its file descriptor limit."""
     monkeypatch.setattr(loading, "Object", Refused)
     monkeypatch.setattr(syscall, "pin", lambda descriptor, path: None)
     before = os.listdir("/proc/self/fd")

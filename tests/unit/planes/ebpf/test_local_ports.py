@@ -1,4 +1,4 @@
-"""The ports of FULLNAT: beside the kernel's own, or reserved among them for as long as the daemon runs."""
+"""FULLNAT's source ports are outside the kernel's ephemeral range, or are reserved while the daemon runs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from relevo.planes.ebpf import local_ports
         ("1024 65535", "8080,49152-65535", (49_152, 65_535), "8080,49152-65535"),
     ],
 )
-def test_no_port_is_one_that_the_kernel_gives_away(
+def test_fullnat_ports_do_not_overlap_ephemeral_ports(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kernels: str, reserved: str, ports: tuple[int, int], meanwhile: str
 ) -> None:
     for name, text in (("RANGE", kernels), ("RESERVED", reserved)):

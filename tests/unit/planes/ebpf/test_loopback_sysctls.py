@@ -1,4 +1,4 @@
-"""What the plane sets on its host."""
+"""The sysctls that the eBPF data plane sets on ``lo``."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from relevo.planes.ebpf.loopback_sysctls import AnySource
     ("everywhere", "before", "expected"),
     [("0", "0", "0"), ("1", "0", "2"), ("0", "1", "2"), ("1", "1", "2"), ("2", "1", "1")],
 )
-def test_lo_accepts_clients_whatever_makes_the_kernel_check_sources(
+def test_strict_rp_filter_is_loosened_on_lo_and_restored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, everywhere: str, before: str, expected: str
 ) -> None:
-    """Red Hat's systems set the switch of each interface, and leave out that of all."""
+    """Red Hat systems set ``rp_filter`` on each interface, but not on ``all``."""
     monkeypatch.setattr(loopback_sysctls, "_SWITCHES", tmp_path)
     switches = {"all": {"rp_filter": everywhere}, "lo": {"rp_filter": before, "accept_local": "0"}}
     for interface, values in switches.items():
@@ -35,7 +35,7 @@ def test_lo_accepts_clients_whatever_makes_the_kernel_check_sources(
 
 
 @pytest.mark.parametrize(("name", "shown"), [("señal".encode(), "señal"), (b"se\xf1al", "se\U0010fef1al")])
-def test_an_advertised_route_is_found_at_an_interface_of_any_name(
+def test_router_advertisement_route_is_found_for_any_interface_name_encoding(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: bytes, shown: str
 ) -> None:
     monkeypatch.setattr(loopback_sysctls, "_SWITCHES", tmp_path)

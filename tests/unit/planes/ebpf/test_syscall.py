@@ -1,4 +1,4 @@
-"""The bpf(2) commands where the system has none."""
+"""The bpf(2) wrappers on an unsupported architecture."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 from relevo.planes.ebpf import syscall
 
 
-def test_a_processor_without_the_system_call_is_an_error_of_the_system(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a 32-bit ARM, `auto` shall take another plane."""
+def test_unsupported_architecture_raises_enosys(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On 32-bit ARM, ``data_plane auto`` must fall back to another data plane."""
     monkeypatch.setattr(syscall, "_MACHINE", "armv7l")
     with pytest.raises(OSError, match="Function not implemented") as refused:
         syscall.try_ring_buffer()

@@ -1,4 +1,4 @@
-"""What packets meet in the table of the ebpf plane while it changes."""
+"""The eBPF service table stays consistent for the programs while it changes."""
 
 from __future__ import annotations
 
@@ -44,10 +44,10 @@ def table_of(memory: Instance) -> Table:
 
 
 @pytest.mark.parametrize("scheduler", ["mh", "rr"])
-def test_a_scheduler_picks_only_once_its_table_is_there(
+def test_hash_scheduler_is_activated_only_after_its_table_is_written(
     memory: Instance, monkeypatch: pytest.MonkeyPatch, scheduler: str
 ) -> None:
-    """To fill one takes a tenth of a second, during which every new client would be refused."""
+    """Filling a hash table takes 0.1 s, during which every new client would otherwise be refused."""
     table, fill, met = table_of(memory), maglev.fill, []
     table.apply([AddService(ServiceEntry(key=KEY, scheduler="rr")), AddServer(KEY, SERVER)])
     value = table.services[KEY].value
@@ -64,7 +64,7 @@ def test_a_scheduler_picks_only_once_its_table_is_there(
     assert (value.scheduler, value.table == 0) == (SchedulerNumber[scheduler.upper()], scheduler == "rr")
 
 
-def test_the_next_daemon_finds_the_scheduler_of_a_service_without_servers(memory: Instance) -> None:
+def test_adoption_keeps_scheduler_of_service_without_servers(memory: Instance) -> None:
     wanted = ServiceEntry(key=KEY, scheduler="sh")
     table_of(memory).apply([AddService(wanted)])
     assert [state.service for state in table_of(memory).observe()] == [wanted]
@@ -75,8 +75,8 @@ def fullnat(last: int, *local_addresses: str) -> AddServer:
     return AddServer(KEY, ServerEntry(endpoint=endpoint, forwarding=Forwarding.FULLNAT, local_addresses=local_addresses))
 
 
-def test_no_server_gets_a_local_address_for_which_there_is_no_room() -> None:
-    """Half of the page that the array takes is behind its end, where the programs read nothing."""
+def test_fullnat_server_is_refused_when_snat_array_is_full() -> None:
+    """The array fills only half of its page, and the programs cannot read the other half."""
     memory = instance(snat_addresses=128)
     table = table_of(memory)
     pool = [f"10.9.0.{last}" for last in range(1, 129)]
@@ -87,8 +87,8 @@ def test_no_server_gets_a_local_address_for_which_there_is_no_room() -> None:
     memory.close()
 
 
-def test_clients_never_come_from_the_address_of_another_pool(memory: Instance, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The node's address changes when the array is full."""
+def test_fullnat_server_never_uses_snat_address_of_another_pool(memory: Instance, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node's address changes while the array is full."""
     table = table_of(memory)
     pool = [f"10.9.0.{last}" for last in range(1, 256)]
     assert table.apply([AddService(ServiceEntry(key=KEY)), fullnat(12)]) == []
@@ -99,17 +99,17 @@ def test_clients_never_come_from_the_address_of_another_pool(memory: Instance, m
 
 
 def served_by(table: Table, key: ServiceKey) -> int:
-    """How many servers the programs know for a service."""
+    """Return the number of servers in a service's published list."""
     return int(table.services[key].value.server_list & 0xFFFFFFFF)
 
 
-def test_a_table_without_room_keeps_no_other_service_from_its_servers() -> None:
+def test_hash_table_that_does_not_fit_does_not_affect_other_services() -> None:
     memory = instance(server_lists=600)
     table = table_of(memory)
     keys = [ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", port)) for port in range(1, 5)]
-    tabled, last = keys[:3], keys[3]  # there is room for two of the three tables
+    tabled, last = keys[:3], keys[3]  # only two of the three hash tables fit
     services = [AddService(ServiceEntry(key=key, scheduler="rr" if key is last else "mh")) for key in keys]
-    with pytest.raises(MemoryError, match="no room for hash tables"):
+    with pytest.raises(MemoryError, match="no space left for hash tables"):
         table.apply([*services, *(AddServer(key, SERVER) for key in keys)])
     assert [served_by(table, key) for key in keys] == [1, 1, 0, 1]
     with pytest.raises(MemoryError):
@@ -120,7 +120,7 @@ def test_a_table_without_room_keeps_no_other_service_from_its_servers() -> None:
     memory.close()
 
 
-def test_tables_that_change_together_need_room_for_one_more() -> None:
+def test_updating_several_hash_tables_needs_space_for_only_one_extra() -> None:
     memory = instance(server_lists=800)
     table = table_of(memory)
     keys = [ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", port)) for port in (80, 443)]
@@ -163,20 +163,20 @@ def random_operation(chance: random.Random) -> Operation:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_the_next_daemon_finds_the_table_as_it_was_left(memory: Instance, seed: int) -> None:
-    """After any changes, what a service has in the lists is its own, and reads as it was declared."""
+def test_adoption_restores_table_after_random_operations(memory: Instance, seed: int) -> None:
+    """After any sequence of changes, no two services share a list range, and the table reads back as it was configured."""
     chance, table = random.Random(seed), table_of(memory)
     for _ in range(60):
         table.apply([random_operation(chance) for _ in range(chance.randrange(1, 9))])
         before = {state.service.key: state for state in table.observe()}
         if chance.random() < 0.3:
-            table = table_of(memory)  # it reserves the range of each list, and refuses one that two services have
+            table = table_of(memory)  # adoption reserves each list's range, and fails if two services share one
             assert {state.service.key: state for state in table.observe()} == before
         for service in table.services.values():
             assert served_by(table, service.entry.key) == len(service.servers)
 
 
-def test_a_server_of_the_other_ip_version_is_refused_by_nat_and_taken_by_a_tunnel(memory: Instance) -> None:
+def test_server_of_other_ip_version_is_refused_for_nat_and_accepted_for_tunnel(memory: Instance) -> None:
     translated, wrapped = (
         AddServer(KEY, ServerEntry(endpoint=Endpoint("2001:db8::1", 80), forwarding=kind))
         for kind in (Forwarding.NAT, Forwarding.TUN)
@@ -185,7 +185,7 @@ def test_a_server_of_the_other_ip_version_is_refused_by_nat_and_taken_by_a_tunne
     assert refused == [Refused(translated, Refusal(Kind.NO_TRANSLATION))]
 
 
-def test_the_next_daemon_ends_the_connections_of_a_spared_server(memory: Instance) -> None:
+def test_adoption_ends_connections_of_retained_server(memory: Instance) -> None:
     table = table_of(memory)
     table.apply([AddService(ServiceEntry(key=KEY)), AddServer(KEY, SERVER)])
     value = table.services[KEY].servers[0].value
@@ -196,7 +196,7 @@ def test_the_next_daemon_ends_the_connections_of_a_spared_server(memory: Instanc
     assert value.generation != generation
 
 
-def test_a_table_without_room_for_a_second_one_is_written_in_its_own_place() -> None:
+def test_hash_table_is_replaced_in_place_when_second_copy_does_not_fit() -> None:
     memory = instance(server_lists=300)
     table = table_of(memory)
     table.apply([AddService(ServiceEntry(key=KEY, scheduler="mh")), AddServer(KEY, SERVER)])
@@ -206,7 +206,7 @@ def test_a_table_without_room_for_a_second_one_is_written_in_its_own_place() -> 
     memory.close()
 
 
-def test_a_service_without_room_is_named_until_a_later_one_makes_some() -> None:
+def test_service_that_does_not_fit_is_reported_until_space_is_freed() -> None:
     memory = instance(server_lists=300)
     table, later = table_of(memory), ServiceKey.of_mark(7)
     table.apply([AddService(ServiceEntry(key=KEY, scheduler="rr")), AddServer(KEY, SERVER)])
