@@ -1,1 +1,1 @@
-"""``bgp``: which services are announced, and by which routing daemon."""
+"""The ``bgp`` block: the announced services and the routing daemon that announces them."""

@@ -1,11 +1,11 @@
-"""Builds the model of the ``bgp`` block: each announced prefix, with the virtual servers whose addresses lie in it.
+"""Builds the model of the ``bgp`` block: each announced prefix, with the virtual servers whose addresses it contains.
 
     bgp {
         announce 192.0.2.80/32
     }
 
-With BGP several directors are active at once, and the routers move connections between them whenever one comes or goes. This
-module refuses or reports the settings with which that would break connections, and turns on the settings that let them survive.
+With BGP several nodes are active at once, and the routers move connections between them whenever a node joins or leaves. This
+module rejects or reports the settings with which a move would break connections, and enables those that preserve them.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ def bgp(root: Fields, services: Sequence[VirtualServer], plane: str, *, synced: 
     announcements = _announcements(fields, services, plane, synced=synced)
     if not announcements:
         if ANNOUNCE.key not in fields:
-            fields.report(Severity.WARNING, "", "'bgp' announces nothing", "write announce and an address")
+            fields.report(Severity.WARNING, "", "the bgp block announces no prefix", "add 'announce PREFIX'")
         return None
     if DIRECTORS.key in fields and KEY.key not in fields:
-        message = "'directors' without a key: whoever can send packets as most of them makes this node withdraw its routes"
-        fields.report(Severity.WARNING, DIRECTORS.key, message, "write key and a file that all directors have")
+        message = "'directors' has no key: an attacker who spoofs a majority of the nodes can make this node withdraw its routes"
+        fields.report(Severity.WARNING, DIRECTORS.key, message, "add 'key file:PATH', with the same key on all nodes")
     daemon = RoutingDaemon(fields.effective(DAEMON))
     return fields.into(Bgp, daemon=daemon, control=fields.effective(CONTROL) or CONTROLS[daemon], announcements=announcements)
 
@@ -49,7 +49,7 @@ def bgp(root: Fields, services: Sequence[VirtualServer], plane: str, *, synced: 
 def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str, *, synced: bool) -> tuple[Announcement, ...]:
     """Return the valid ``announce`` lines, and report the others."""
     announcements: dict[str, Announcement] = {}
-    # The position in ``services`` by address. A firewall-mark service has no address.
+    # Maps each address to an index into ``services``. A firewall-mark service has no address.
     positions = AddressIndex(
         (key.endpoint.address, position) for position, service in enumerate(services) for key in service.keys if not key.mark
     )
@@ -58,24 +58,26 @@ def _announcements(fields: Fields, services: Sequence[VirtualServer], plane: str
         route = BgpRoute(line.value.prefix, line.value.communities, line.value.med, line.value.prepended)
         at = line.at.place(1)
         if route.prefix in announcements:
-            message = f"{route.prefix} is announced already: the first line counts"
+            message = f"duplicate announcement of {route.prefix}: ignored"
             fields.findings.add(Severity.WARNING, at, message, "remove one of the two", ANNOUNCE.key)
             continue
         served = [services[position] for position in sorted(set(positions.within(route.prefix)))]
         if refusal := _refusal(line.value, served, plane, with_nat):
             message, hint = refusal
-            fields.findings.add(Severity.ERROR, at, f"{message}: it is not announced", hint, ANNOUNCE.key)
+            fields.findings.add(Severity.ERROR, at, f"{message}: the prefix is not announced", hint, ANNOUNCE.key)
             continue
         announcements[route.prefix] = Announcement(route, tuple(service.name for service in served), line.value.any_service)
         not_hashed = [service.name for service in served if service.scheduler not in _HASHING]
         if not_hashed and not synced and plane != "proxy":
-            message = f"connections to {not_hashed[0]} break when routers move them to another director"
-            fields.findings.add(Severity.NOTE, at, message, "write lb_algo mh, or lvs_sync_daemon", ANNOUNCE.key)
+            message = f"connections to {not_hashed[0]} will break when routers move them to another node"
+            fields.findings.add(Severity.NOTE, at, message, "use lb_algo mh, or add lvs_sync_daemon", ANNOUNCE.key)
         if plane != "proxy" and not line.value.symmetric:
-            # No refusal: it would take the route from the real servers too, which work.
+            # This is only a warning: rejecting the prefix would also cut off the real servers, which work.
             for service in filter(_has_sorry_server_behind_nat, served):
-                message = f"the sorry server of {service.name} uses NAT, whose answers may return by another director"
-                hint = "write sorry_server_lvs_method DR, TUN or FULLNAT, or 'symmetric' behind the prefix if they never do"
+                message = f"the sorry server of {service.name} uses NAT, but its replies may return through another node"
+                hint = (
+                    "use sorry_server_lvs_method DR, TUN or FULLNAT, or add 'symmetric' after the prefix if routing is symmetric"
+                )
                 fields.findings.add(Severity.WARNING, at, message, hint, ANNOUNCE.key)
     return tuple(announcements.values())
 
@@ -91,13 +93,13 @@ def _has_sorry_server_behind_nat(service: VirtualServer) -> bool:
 def _refusal(line: Line, served: Sequence[VirtualServer], plane: str, with_nat: Collection[str]) -> tuple[str, str] | None:
     """Return the message and hint if a prefix must not be announced. ``served`` are the virtual servers in the prefix."""
     if not served:
-        return f"no virtual server has an address in {line.prefix}", "announce what this node serves"
+        return f"no virtual server has an address in {line.prefix}", "announce the address of a virtual server"
     if plane == "proxy" or line.symmetric:
         return None
     for service in served:
         if service.name in with_nat:
-            message = f"{service.name} uses NAT, whose answers must return by the director that the request took"
-            return message, "write lb_kind DR, TUN or FULLNAT, or 'symmetric' behind the prefix if they do"
+            message = f"{service.name} uses NAT, so replies must return through the node that forwarded the request"
+            return message, "use lb_kind DR, TUN or FULLNAT, or add 'symmetric' after the prefix if routing is symmetric"
     return None
 
 
@@ -120,7 +122,7 @@ def _announced(service: VirtualServer) -> VirtualServer:
 
 
 def sysctls(declared: Bgp | None, plane: str, configured: tuple[Sysctl, ...]) -> tuple[Sysctl, ...]:
-    """Add ``sloppy_tcp`` to the IPVS sysctls unless it is configured: a director must accept connections begun at another."""
+    """Add ``sloppy_tcp`` to the IPVS sysctls unless it is configured: a node must accept connections opened on another node."""
     if declared is None or plane == "proxy" or any(sysctl.name == "sloppy_tcp" for sysctl in configured):
         return configured
     return (*configured, Sysctl("sloppy_tcp", (1,)))

@@ -1,4 +1,4 @@
-"""``bgp``: routes that BIRD, FRR or ExaBGP announces for this node. keepalived has nothing of it.
+"""``bgp``: routes that BIRD, FRR or ExaBGP announces for this node. keepalived has no equivalent.
 
 ::
 
@@ -33,11 +33,11 @@ from relevo.config.language.registry import OURS, Again, Block, Keyword
 from relevo.model.bgp import CONTROLS, FOLDER, Bgp, BgpRoute, Community, RoutingDaemon
 
 MAX_PREPENDED: Final = 32
-"""AS numbers in one ``prepend``; routers refuse paths that are much longer."""
+"""Maximum number of AS numbers in one ``prepend``. Routers reject much longer paths."""
 
 
 class Line(BgpRoute, frozen=True):
-    """A route, whether one of its services is enough, and whether answers of servers behind NAT return by the same director."""
+    """An ``announce`` line: the route, and its ``any`` and ``symmetric`` options."""
 
     any_service: bool = False
     symmetric: bool = False
@@ -48,7 +48,7 @@ def _community(cursor: Cursor) -> Community:
     parts = word.split(":")
     most = {2: 2**16 - 1, 3: MAX_UINT}.get(len(parts), 0)
     if not most or not all(is_decimal(part, most) for part in parts):
-        raise cursor.reject(f"'{word}' is not a community", "such as 64500:80, or 64500:80:1 of a large one")
+        raise cursor.reject(f"invalid BGP community '{word}'", "use a form such as 64500:80, or 64500:80:1 for a large community")
     return tuple(map(int, parts))
 
 
@@ -84,7 +84,7 @@ def _announce(cursor: Cursor) -> tuple[Located[Line], ...]:
             case "symmetric":
                 symmetric = True
             case _:
-                raise cursor.reject(f"'{option}' is not an option of a route", "one of: community med prepend any symmetric")
+                raise cursor.reject(f"unknown announce option '{option}'", "one of: community med prepend any symmetric")
     line = Line(prefix, tuple(sorted(set(communities))), med, prepended, any_service, symmetric)
     return (Located(line, cursor.statement),)
 
@@ -92,26 +92,36 @@ def _announce(cursor: Cursor) -> tuple[Located[Line], ...]:
 ANNOUNCE: Final = Keyword(
     "announce",
     Argument(_announce, "PREFIX [community N:N] … [med N] [prepend AS …] [any] [symmetric]"),
-    "an address or a prefix that is announced while all of its virtual servers have their quorum, with any while one has; symmetric: "
-    "answers of servers behind NAT come back to the same director",
+    "address or prefix to announce while all its virtual servers have quorum; `any`: while at least one has quorum; "
+    "`symmetric`: declares that replies of NAT servers return through the same node; `community`, `med`, `prepend`: "
+    "BGP attributes of the route",
     again=Again.JOIN,
     since=OURS,
 )
-DAEMON: Final = Keyword("daemon", choice(tuple(RoutingDaemon), "a routing daemon"), "who speaks BGP", since=OURS)
+DAEMON: Final = Keyword(
+    "daemon",
+    choice(tuple(RoutingDaemon), "a routing daemon"),
+    "routing daemon that announces the routes to the BGP neighbours",
+    since=OURS,
+)
 CONTROL: Final = Keyword(
     "control",
     text("a path"),
-    "its control socket; of FRR, the folder of its sockets; of ExaBGP, the socket for `relevo exabgp`",
+    "BIRD's control socket, FRR's socket directory, or for ExaBGP the socket that `relevo exabgp` uses",
     default_text="{}, {} or {}".format(*CONTROLS.values()),
     since=OURS,
 )
 FILE: Final = Keyword(
-    "file", text("a path"), "where BIRD finds the routes, by an `include`", default=f"{FOLDER}/bird.conf", since=OURS
+    "file",
+    text("a path"),
+    "file to which the routes for BIRD are written; BIRD's configuration must `include` it",
+    default=f"{FOLDER}/bird.conf",
+    since=OURS,
 )
 DRAIN_TIME: Final = Keyword(
     "drain_time",
     seconds(0, 3600, "a time"),
-    "a node that leaves asks neighbours to prefer others, for at most so long, before it withdraws its routes",
+    "time limit for draining at a stop or planned failover: the node first makes its routes less preferred, then withdraws them",
     target="drain_time_s",
     since=OURS,
 )
@@ -119,15 +129,15 @@ DRAIN_TIME: Final = Keyword(
 NOTIFY: Final = Keyword(
     "notify",
     script(),
-    "command for each route that is announced or withdrawn: ROUTE, prefix, state, reason",
+    "script to run when a route is announced or withdrawn; arguments: ROUTE, prefix, state, reason",
     default_text="none",
     since=OURS,
 )
 
 DIRECTORS: Final = Keyword(
     "directors",
-    addresses("the address of a director"),
-    "addresses of all directors that announce the same, this one too: they compare their virtual servers",
+    addresses("a node address"),
+    "addresses of all nodes that announce the same prefixes, including this node; the nodes compare their virtual servers",
     again=Again.JOIN,
     default_text="none",
     since=OURS,
@@ -135,17 +145,22 @@ DIRECTORS: Final = Keyword(
 KEY: Final = Keyword(
     "key",
     secret_file("key"),
-    "key that authenticates what directors tell each other",
+    "file with the shared key that authenticates messages between the BGP nodes",
     target="key_file",
     default_text="none",
     since=OURS,
 )
-DIFFERING: Final = Keyword("announce_differing", flag(), "announce even if most directors have other virtual servers", since=OURS)
+DIFFERING: Final = Keyword(
+    "announce_differing",
+    flag(),
+    "announce routes even if this node's virtual servers differ from those of the majority of nodes",
+    since=OURS,
+)
 
 BGP: Final[Keyword[Any]] = Keyword(
     "bgp",
     in_braces(Block("bgp", (DAEMON, CONTROL, FILE, DRAIN_TIME, NOTIFY, ANNOUNCE, DIRECTORS, KEY, DIFFERING), (Bgp,))),
-    "routes that a routing daemon announces for this node",
+    "routes that a routing daemon announces for this node, for active-active operation",
     again=Again.JOIN,
     since=OURS,
 )

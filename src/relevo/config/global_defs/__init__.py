@@ -1,1 +1,1 @@
-"""``global_defs``: who this node is, whom it mails, and the defaults of everything else."""
+"""The ``global_defs`` block: the node's identity, alerts, and defaults for the other blocks."""

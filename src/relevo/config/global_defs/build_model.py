@@ -1,4 +1,4 @@
-"""``global_defs``: identity, alerts, and settings of the whole daemon."""
+"""Builds the model of ``global_defs``: identity, alerts, and daemon-wide settings."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from relevo.model.process import ReloadSettings
 
 
 def global_defs(root: Fields, defaults: Fields, daemon: SyncDaemon | None, instances: Sequence[Fields]) -> GlobalDefs:
-    """Make the model's ``global_defs``; ``daemon`` is the declared synchronisation, wherever it was declared."""
+    """Build the model's ``global_defs``. ``daemon`` is the connection sync, from ``global_defs`` or from an instance."""
     identity = defaults.given(SCRIPT_USER)
     key_file = defaults.given(SYNC_KEY, "")
     if daemon is None or not key_file:
@@ -53,9 +53,9 @@ def global_defs(root: Fields, defaults: Fields, daemon: SyncDaemon | None, insta
 
 
 def _directors(defaults: Fields) -> Directors:
-    """Make ``directors``, and warn of what cannot work with them."""
+    """Build ``Directors``, and warn about related keywords that have no effect."""
     directors = Directors(
-        tuple(dict.fromkeys(defaults.given(DIRECTORS, ()))),  # one that is named twice must not count twice for a majority
+        tuple(dict.fromkeys(defaults.given(DIRECTORS, ()))),  # a duplicate must not count twice for a majority
         defaults.given(DIRECTORS_KEY, ""),
         defaults.given(WITNESS, ()),
         defaults.given(WITHOUT_PROOF, False),
@@ -65,7 +65,7 @@ def _directors(defaults: Fields) -> Directors:
         for keyword in (WITNESS, WITHOUT_PROOF, FENCE_SCRIPT):
             if defaults.given(keyword):
                 message = f"{keyword.key} has no effect without directors"
-                defaults.report(Severity.WARNING, keyword.key, message, "write the addresses of all directors")
+                defaults.report(Severity.WARNING, keyword.key, message, "add 'directors' with the addresses of all nodes")
     elif directors.yields_without_proof and not directors.witnesses and len(directors.addresses) < 3:
         message = "no_quorum_policy yield is ignored for two nodes without a witness: if one failed, the other would yield"
         defaults.report(Severity.WARNING, WITHOUT_PROOF.key, message, "add a witness, such as the clients' router")
@@ -73,11 +73,13 @@ def _directors(defaults: Fields) -> Directors:
 
 
 def _look_at_waiting(instances: Sequence[Fields]) -> None:
-    """Warn that without a key a node cannot know whether it has all connections."""
+    """Warn about ``preempt_when_synced``: without a key, a node cannot determine whether connection sync is complete."""
     for fields in instances:
         if fields.given(PREEMPT_WHEN_SYNCED) is not None:
-            message = "preempt_when_synced has no effect without lvs_sync_daemon and lvs_sync_key: it always waits the whole time"
-            fields.report(Severity.WARNING, PREEMPT_WHEN_SYNCED.key, message, "write both into global_defs")
+            message = (
+                "preempt_when_synced requires lvs_sync_daemon and lvs_sync_key: without them it always waits for the full timeout"
+            )
+            fields.report(Severity.WARNING, PREEMPT_WHEN_SYNCED.key, message, "add both keywords to global_defs")
 
 
 def look_at_scripts(root: Fields, defaults: Fields) -> None:
@@ -91,6 +93,6 @@ def look_at_scripts(root: Fields, defaults: Fields) -> None:
     named = (fields.origin[name] for fields in blocks for name, value in fields.items() if isinstance(value, Script))
     first = next(named, None)
     if first is not None:
-        message = "scripts run without enable_script_security: a user who can write to one becomes root"
-        hint = "write enable_script_security, and script_user, into global_defs"
+        message = "scripts run without enable_script_security: any user who can modify a script can gain root"
+        hint = "add enable_script_security and script_user to global_defs"
         root.findings.add(Severity.SECURITY, first.place(), message, hint, first.keyword)

@@ -1,4 +1,4 @@
-"""The keywords of ``global_defs`` for the data plane, and for the synchronisation of connections between directors.
+"""The keywords of ``global_defs`` for the data plane, and for connection sync between nodes.
 
 ::
 
@@ -30,16 +30,16 @@ from relevo.model.configuration import KERNEL_TIMEOUTS
 # -- lvs_sync_daemon -------------------------------------------------------------------------------------------------
 
 _NUMBERS: Final = {
-    # word: its field of ``SyncDaemon``, least, most, its name in messages
+    # option: its field of ``SyncDaemon``, minimum, maximum, and description in messages
     "id": ("sync_id", 0, 255, "a sync id"),
     "maxlen": ("max_length", 1, 65_507, "a length"),
     "port": ("port", 1, 65_535, "a UDP port"),
-    "ttl": ("ttl", 1, 255, "a time to live"),
+    "ttl": ("ttl", 1, 255, "a TTL"),
 }
 
 
 def _sync_daemon(cursor: Cursor) -> SyncDaemon:
-    """Read an interface and its options. One that cannot be used is left out, as in keepalived; the daemon stays."""
+    """Read an interface and its options. As in keepalived, an invalid option is ignored and the rest of the line applies."""
     options: dict[str, Any] = {"interface": cursor.interface()}
     while cursor.more():
         try:
@@ -61,9 +61,9 @@ def _sync_option(cursor: Cursor, options: dict[str, Any]) -> None:
     elif word == "peer":
         peer = _peer(cursor)
         if any((":" in other) != (":" in peer) for other in options.get("peers", ())):
-            raise cursor.reject("peers are of different IP versions: this one is left out", "write one family")
+            raise cursor.reject("this peer has a different IP version than the previous peers: ignored", "use one IP version")
         options["peers"] = (*options.get("peers", ()), peer)
-    # Old files have the values alone: INTERFACE INSTANCE [ID].
+    # The legacy syntax is positional: INTERFACE INSTANCE [ID].
     elif "instance" not in options:
         options["instance"] = word
     else:
@@ -74,48 +74,53 @@ def _sync_option(cursor: Cursor, options: dict[str, Any]) -> None:
 def _group(cursor: Cursor) -> str:
     address = cursor.as_address(cursor.word("a multicast address"), "a multicast address")
     if not is_multicast(address):
-        raise cursor.reject(f"'{address}' is not a multicast address", "such as 224.0.0.81 or ff02::81")
+        raise cursor.reject(f"'{address}' is not a multicast address", "use a group such as 224.0.0.81 or ff02::81")
     return address
 
 
 def _peer(cursor: Cursor) -> str:
     address = cursor.as_address(cursor.word("an address"), "an address")
     if is_multicast(address):
-        raise cursor.reject(f"'{address}' is a multicast address", f"write group {address}")
+        raise cursor.reject(f"peer '{address}' is a multicast address", f"write group {address}")
     return address
 
 
 SYNC_DAEMON: Final = Keyword(
     "lvs_sync_daemon",
     Argument(_sync_daemon, "INTERFACE [inst INSTANCE] [id N] [maxlen N] [port N] [ttl N] [group ADDRESS | peer ADDRESS …]"),
-    "connection synchronisation",
+    "synchronise connections with other nodes over this interface, so that they survive a failover; `inst`: VRRP "
+    "instance whose master sends them; `id`: sync ID; `maxlen`, `port`, `ttl`: size, UDP port and TTL of the messages; "
+    "`group`, `peer`: multicast or unicast destination",
     again=Again.FIRST,
 )
 SYNC_KEY: Final = Keyword(
-    "lvs_sync_key", secret_file("key"), "key that authenticates synchronisation between Relevo's directors", since=OURS
+    "lvs_sync_key",
+    secret_file("key"),
+    "file with the shared key that authenticates connection sync between Relevo nodes",
+    since=OURS,
 )
 
-# -- time-outs, sysctls and tables -----------------------------------------------------------------------------------
+# -- timeouts, sysctls and tables ------------------------------------------------------------------------------------
 
 _LONGEST_S: Final = 31 * 86_400
 _TIMEOUTS: Final = {"tcp": "tcp_s", "tcpfin": "tcp_fin_s", "udp": "udp_s"}
 
 
 def _timeouts(cursor: Cursor) -> PlaneTimeouts:
-    """Read pairs of a word and a time-out. One that cannot be used is left out; 0 leaves a time-out as it is."""
+    """Read pairs of a name and a timeout. An invalid pair is ignored, and 0 leaves a timeout unchanged."""
     timeouts = {}
-    cursor.expect_more("tcp, tcpfin or udp and a time-out")
+    cursor.expect_more("tcp, tcpfin or udp and a timeout")
     while cursor.more():
         try:
-            field = _TIMEOUTS[cursor.choice(_TIMEOUTS, "a time-out")]
-            timeouts[field] = cursor.integer(0, _LONGEST_S, "seconds, up to 31 days", lenient=False)
+            field = _TIMEOUTS[cursor.choice(_TIMEOUTS, "a timeout name")]
+            timeouts[field] = cursor.integer(0, _LONGEST_S, "a timeout in seconds (up to 31 days)", lenient=False)
         except Rejected:
             continue
     return PlaneTimeouts(**timeouts)
 
 
 def _join_timeouts(former: PlaneTimeouts, latter: PlaneTimeouts, cursor: Cursor) -> PlaneTimeouts:
-    """A later line keeps what it does not name."""
+    """Merge two lines. A timeout that the later line omits keeps its earlier value."""
     pairs = zip(msgspec.structs.astuple(latter), msgspec.structs.astuple(former), strict=True)
     return PlaneTimeouts(*(new or old for new, old in pairs))
 
@@ -129,23 +134,24 @@ def _sysctls(cursor: Cursor) -> tuple[Sysctl, ...]:
     usable: dict[str, Sysctl] = {}
     for line in cursor.statement.block or []:
         numbers = tuple(int(word) for word in line.args if is_decimal(word, MAX_UINT))
-        sysctl = Sysctl(str(line.keyword), numbers if len(numbers) == len(line.args) else ())  # one bad word spoils all
+        # Any invalid word invalidates the line.
+        sysctl = Sysctl(str(line.keyword), numbers if len(numbers) == len(line.args) else ())
         fault = sysctls.fault(sysctl)
         if fault is None:
             usable[sysctl.name] = sysctl
         else:
             message, hint = fault
-            cursor.findings.add(Severity.ERROR, line.place(0), f"{message}: left out", hint, "lvs_sysctls")
+            cursor.findings.add(Severity.ERROR, line.place(0), f"{message}: ignored", hint, "lvs_sysctls")
     return tuple(usable.values())
 
 
 def _join_sysctls(former: tuple[Sysctl, ...], latter: tuple[Sysctl, ...], cursor: Cursor) -> tuple[Sysctl, ...]:
-    """A later block keeps what it does not name."""
+    """Merge two blocks. A sysctl that the later block omits keeps its earlier value."""
     return tuple({sysctl.name: sysctl for sysctl in (*former, *latter)}.values())
 
 
 def _flush_on_stop(cursor: Cursor) -> bool:
-    """Return whether the services of others go too. ``VS`` asks for the own ones alone, which go in any case."""
+    """Return whether other programs' services are flushed too. ``VS`` means only Relevo's own, which are always removed."""
     if not cursor.more():
         return True
     cursor.choice(("VS",), "VS")
@@ -153,32 +159,33 @@ def _flush_on_stop(cursor: Cursor) -> bool:
 
 
 def _prime(cursor: Cursor) -> int:
-    # Maglev walks the table in steps of a length that depends on the server, and reaches each slot if the size is a prime.
+    # Maglev steps through the table with a stride that depends on the server. It reaches every slot if the size is prime.
     value = cursor.integer(251, 1_000_003, "a prime number")
     if any(value % divisor == 0 for divisor in range(2, isqrt(value) + 1)):
-        raise cursor.reject(f"{value} is not a prime number", "such as 251, 4093, 65537 or 131071")
+        raise cursor.reject(f"{value} is not a prime number", "use a prime such as 251, 4093, 65537 or 131071")
     return value
 
 
 PLANE_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("data_plane", choice(("auto", "ipvs", "ebpf", "proxy", "memory"), "a data plane", any_case=True), "the data plane", target="plane", since=OURS),
+    Keyword("data_plane", choice(("auto", "ipvs", "ebpf", "proxy", "memory"), "a data plane", any_case=True), "data plane that forwards the traffic; `ipvs`: the kernel's IPVS; `ebpf`: Relevo's eBPF programs; `proxy`: a user-space proxy; `memory`: forwards nothing, for tests; `auto`: chosen from the host's capabilities and the configuration", target="plane", since=OURS),
     SYNC_DAEMON,
     SYNC_KEY,
     Keyword(
         "lvs_timeouts", Argument(_timeouts, "[tcp N] [tcpfin N] [udp N]", "s", f"0..{_LONGEST_S}", written=_timeouts_as_written),
-        "how long idle connections are kept", merge=_join_timeouts,
-        default_text=f"those of the data plane: {_timeouts_as_written(KERNEL_TIMEOUTS)} with IPVS",
+        "idle timeouts of connections; `tcp`: established TCP; `tcpfin`: TCP after a FIN; `udp`: UDP flows; 0 leaves a "
+        "timeout unchanged", merge=_join_timeouts,
+        default_text=f"the data plane's timeouts, {_timeouts_as_written(KERNEL_TIMEOUTS)} with IPVS",
     ),
-    Keyword("lvs_sysctls", Argument(_sysctls, "{ NAME N … }", takes_block=True), "settings of IPVS (net.ipv4.vs)", merge=_join_sysctls, since=OURS),
-    Keyword("lvs_flush", flag(), "at the start remove the services of others from the kernel's table too"),
-    Keyword("lvs_flush_on_stop", Argument(_flush_on_stop, "[VS]"), "at the stop remove the services of others too; VS: only the own ones"),
+    Keyword("lvs_sysctls", Argument(_sysctls, "{ NAME N … }", takes_block=True), "IPVS sysctls to set, named without the prefix net.ipv4.vs", merge=_join_sysctls, since=OURS),
+    Keyword("lvs_flush", flag(), "at startup, also remove other programs' services from the kernel's IPVS table"),
+    Keyword("lvs_flush_on_stop", Argument(_flush_on_stop, "[VS]"), "at shutdown, also remove other programs' services from the IPVS table; `VS`: remove only Relevo's own"),
     Keyword(
         "lvs_flush_onstop", Argument(_flush_on_stop, "[VS]"), "old spelling of lvs_flush_on_stop", alias_of="lvs_flush_on_stop",
         note="'lvs_flush_onstop' was renamed 'lvs_flush_on_stop' in keepalived 2.2.0",
     ),
-    Keyword("connection_table_size", integer(1024, 1 << 24, "a number of connections"), "size of the connection table of the ebpf plane", since=OURS),
-    Keyword("ebpf_hooks", choice(("auto", "tc", "xdp"), "a choice of hooks", any_case=True), "auto: XDP where a driver has it, beside TC; tc: TC alone; xdp: XDP on software interfaces such as veth too", since=OURS),
-    Keyword("mh_table_size", Argument(_prime, "N", "", "251..1000003, a prime"), "slots of lb_algo mh in the ebpf plane", since=OURS),
-    Keyword("deny_file", full_path("the file"), "addresses and prefixes whose packets to virtual servers are dropped, one a line; a reload reads it again", since=OURS),
-    Keyword("allow_file", full_path("the file"), "those that the shield always lets in; the longest prefix counts", since=OURS),
+    Keyword("connection_table_size", integer(1024, 1 << 24, "a number of connections"), "maximum number of entries in the connection table of the ebpf data plane", since=OURS),
+    Keyword("ebpf_hooks", choice(("auto", "tc", "xdp"), "a hook mode", any_case=True), "attachment points of the ebpf data plane; `auto`: TC, and XDP where the driver supports it; `tc`: TC only; `xdp`: XDP also on software interfaces such as veth", since=OURS),
+    Keyword("mh_table_size", Argument(_prime, "N", "", "251..1000003, a prime"), "number of slots in the Maglev table (`lb_algo mh`) of the ebpf data plane", since=OURS),
+    Keyword("deny_file", full_path("the file"), "deny list: file of addresses and prefixes, one per line, whose packets to virtual servers are dropped; re-read on reload", since=OURS),
+    Keyword("allow_file", full_path("the file"), "allow list: file of addresses and prefixes, one per line, that SYN flood protection always accepts; the longest matching prefix of the allow and deny lists wins", since=OURS),
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""``global_defs``: the keywords for this node's identity, scripts and directors, and the block that collects all global ones.
+"""``global_defs``: the keywords for identity, scripts and cluster nodes, and the block that collects all global keywords.
 
 ::
 
@@ -10,7 +10,7 @@
         directors_key file:/etc/relevo/directors.key
     }
 
-The defaults of instances stand in the folder of VRRP, each beside the keyword that inherits from it.
+The global defaults for VRRP instances are declared in the ``vrrp`` package, next to the keywords that inherit them.
 """
 
 from __future__ import annotations
@@ -33,27 +33,37 @@ from relevo.model.configuration import DumpFiles, Firewall
 from relevo.model.process import NotifyFifos, Processes, ReloadSettings
 from relevo.model.script import DEFAULT_USER
 
-DEFAULT_INTERFACE: Final = Keyword("default_interface", interface(), "interface of static addresses without dev", default="eth0")
-SCRIPT_USER: Final = Keyword(
-    "script_user", user(), "user and group that scripts run as", default_text=f"{DEFAULT_USER}, else root"
+DEFAULT_INTERFACE: Final = Keyword(
+    "default_interface", interface(), "interface for `static_ipaddress` entries that have no `dev`", default="eth0"
 )
-ENABLE_SCRIPT_SECURITY: Final = Keyword("enable_script_security", flag(), "refuse scripts that others than root could change")
+SCRIPT_USER: Final = Keyword(
+    "script_user", user(), "default user and group that scripts run as", default_text=f"{DEFAULT_USER}, else root"
+)
+ENABLE_SCRIPT_SECURITY: Final = Keyword(
+    "enable_script_security", flag(), "refuse to run scripts that a user other than root could modify"
+)
 DIRECTORS: Final = Keyword(
     "directors",
-    addresses("the address of a director"),
-    "addresses of all directors of this cluster, this one too: by their beats a crash costs 0.4 s, and lost adverts make no second master",
+    addresses("a node address"),
+    "addresses of all nodes of the cluster, including this node; enables heartbeats, which cut failover after a crash "
+    "to 0.4 s and prevent split brain when adverts are lost",
     target=ASSEMBLED,
     again=Again.JOIN,
     default_text="none",
     since=OURS,
 )
 DIRECTORS_KEY: Final = Keyword(
-    "directors_key", secret_file("key"), "key that authenticates what directors tell each other", default_text="none", since=OURS
+    "directors_key",
+    secret_file("key"),
+    "file with the shared key that authenticates heartbeats and other messages between nodes",
+    default_text="none",
+    since=OURS,
 )
 WITNESS: Final = Keyword(
     "witness",
-    addresses("the address of a witness"),
-    "a host on the clients' side, such as their router: if the network splits, the director that reaches it by ARP serves",
+    addresses("a witness address"),
+    "host on the client network, such as its router, that breaks the tie in a network partition: the node that reaches "
+    "it by ARP serves",
     target=ASSEMBLED,
     again=Again.JOIN,
     default_text="the default gateway, then any neighbour",
@@ -71,7 +81,8 @@ WITHOUT_PROOF: Final = Keyword(
 FENCE_SCRIPT: Final = Keyword(
     "fence_script",
     script(),
-    "gets the address of a lost master, and switches it off; a backup takes over only after it has succeeded",
+    "script that powers off a lost master, whose address is its argument; a backup takes over only after the script "
+    "has succeeded",
     target=ASSEMBLED,
     default_text="none",
     since=OURS,
@@ -79,10 +90,10 @@ FENCE_SCRIPT: Final = Keyword(
 GLOBAL_DEFS: Final = Block(
     "global_defs",
     (
-        Keyword("router_id", text("a name"), "label of this machine; prefix of mail subjects", default_text="the hostname"),
+        Keyword("router_id", text("a name"), "name of this node; also the prefix of email subjects", default_text="the hostname"),
         Keyword(
             "lvs_id", text("a name"), "old spelling of router_id", alias_of="router_id",
-            note="'lvs_id' was replaced in keepalived 1.1.7; it is taken as 'router_id'",
+            note="'lvs_id' was replaced in keepalived 1.1.7; it is treated as 'router_id'",
         ),
         DEFAULT_INTERFACE,
         DIRECTORS,
@@ -92,7 +103,7 @@ GLOBAL_DEFS: Final = Block(
         Keyword("without_proof", WITHOUT_PROOF.argument, "old name of no_quorum_policy", sets=WITHOUT_PROOF.key, since=OURS),
         FENCE_SCRIPT,
         SCRIPT_USER,
-        Keyword("script_timeout", seconds(0.1, 3600, "a time limit"), "time limit of notify scripts", target="script_timeout_s", since=OURS),
+        Keyword("script_timeout", seconds(0.1, 3600, "a timeout"), "timeout of notify scripts", target="script_timeout_s", since=OURS),
         ENABLE_SCRIPT_SECURITY,
         *MAIL_ROWS,
         *ADVERT_ROWS,
@@ -105,4 +116,9 @@ GLOBAL_DEFS: Final = Block(
     ),
     models=(GlobalDefs, Mail, Processes, NotifyFifos, ReloadSettings, DumpFiles, Firewall, GarpPolicy),
 )  # fmt: skip
-GLOBALS: Final[Keyword[Any]] = Keyword("global_defs", in_braces(GLOBAL_DEFS), "identity, mail and defaults", again=Again.JOIN)
+GLOBALS: Final[Keyword[Any]] = Keyword(
+    "global_defs",
+    in_braces(GLOBAL_DEFS),
+    "node identity, alerts, daemon settings and defaults for other blocks",
+    again=Again.JOIN,
+)

@@ -1,4 +1,4 @@
-"""The keywords for how the daemon runs: its processes, the scripts at its start and stop, notify FIFOs, and scheduled reloads.
+"""The keywords for the daemon itself: its processes, startup and shutdown scripts, notify FIFOs, and scheduled reloads.
 
 ::
 
@@ -12,7 +12,7 @@
         reload_time_file /etc/relevo/reload-at
     }
 
-The keywords have keepalived's names: ``vrrp_`` configures the director worker, and ``checker_`` the balancer worker.
+The keywords have keepalived's names: ``vrrp_`` configures the VRRP process, and ``checker_`` the balancer process.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from relevo.config.text.diagnostics import Severity
 from relevo.model.process import DEFAULT_REALTIME_PRIORITY, NotifyFifo, NotifyFifos, Processes, ProcessSettings
 
 MAX_CPUS: Final = 8192
-"""Processors that a kernel can have (NR_CPUS)."""
+"""Maximum number of CPUs in a kernel (NR_CPUS)."""
 LONGEST_SCRIPT_S: Final = 1000
-"""Longest time limit of the scripts at the start and the stop."""
+"""Maximum timeout of the startup and shutdown scripts."""
 MARKER: Final = "/run/keepalived.reload"
-"""The file of ``reload_file`` without a name, as in keepalived."""
+"""The path of ``reload_file`` when none is given, as in keepalived."""
 MAX_TITLE: Final = 15
-"""Characters of a process's name (prctl(2), PR_SET_NAME)."""
+"""Maximum length of a process name (prctl(2), PR_SET_NAME)."""
 _PERMISSIONS: Final = {
     "IRUSR": 0o400, "IWUSR": 0o200, "IXUSR": 0o100, "IRWXU": 0o700,
     "IRGRP": 0o040, "IWGRP": 0o020, "IXGRP": 0o010, "IRWXG": 0o070,
@@ -45,13 +45,13 @@ _PERMISSIONS: Final = {
 }  # fmt: skip
 """The names that ``umask`` accepts: those of inode(7), without ``S_``."""
 
-# -- parsers of arguments --------------------------------------------------------------------------------------------
+# -- argument parsers ------------------------------------------------------------------------------------------------
 
 
 def _cpus(cursor: Cursor) -> tuple[int, ...]:
-    cpus = [cursor.integer(0, MAX_CPUS - 1, "a processor", lenient=False)]
+    cpus = [cursor.integer(0, MAX_CPUS - 1, "a CPU number", lenient=False)]
     while cursor.more():
-        cpus.append(cursor.integer(0, MAX_CPUS - 1, "a processor", lenient=False))
+        cpus.append(cursor.integer(0, MAX_CPUS - 1, "a CPU number", lenient=False))
     return tuple(dict.fromkeys(cpus))
 
 
@@ -65,18 +65,18 @@ def _umask(cursor: Cursor) -> int:
             mask |= _PERMISSIONS[word]
             continue
         if not re.fullmatch(r"0[xX][0-9a-fA-F]{1,4}|0[0-7]{0,6}|[1-9][0-9]{0,4}", word):
-            raise cursor.reject(f"'{word}' is no part of a mask", "write 022, or IWGRP | IWOTH")
+            raise cursor.reject(f"invalid umask value '{word}'", "write 022, or IWGRP | IWOTH")
         is_octal = word.startswith("0") and word.isdecimal()
         mask |= int(word, 8 if is_octal else 0)
     if mask > 0o777:
-        raise cursor.reject(f"{mask:#o} is out of range", "a mask is at most 0777")
+        raise cursor.reject(f"{mask:#o} is out of range", "the maximum umask is 0777")
     return mask
 
 
 def _title(cursor: Cursor) -> str:
     word = cursor.word("a name")
     if len(word.encode()) > MAX_TITLE:
-        cursor.warn(f"'{word}' is cut to {MAX_TITLE} characters", "write a shorter name")
+        cursor.warn(f"process name '{word}' is truncated to {MAX_TITLE} characters", "write a shorter name")
     return word.encode()[:MAX_TITLE].decode("utf-8", "ignore")
 
 
@@ -87,21 +87,21 @@ def _auto_priority(cursor: Cursor) -> int:
 def _instance(cursor: Cursor) -> str:
     word = cursor.word("a name")
     if not re.fullmatch(r"[\w.:@+-]{1,64}", word) or word.startswith("."):
-        raise cursor.reject(f"'{word}' cannot be part of a file's name", "write letters, digits, - and _")
+        raise cursor.reject(f"invalid instance name '{word}': it must be usable in a file name", "use letters, digits, - and _")
     return word
 
 
 def _file(cursor: Cursor) -> str:
     path = cursor.word("a file")
     if not path.startswith("/"):
-        cursor.warn(f"'{path}' is not a full path: /{path} is used, as in keepalived", "write the full path of the file")
+        cursor.warn(f"'{path}' is not an absolute path: /{path} is used, as in keepalived", "use an absolute path")
     return path if path.startswith("/") else f"/{path}"
 
 
 def _fifo(cursor: Cursor) -> NotifyFifo:
-    path = cursor.word("a pipe")
+    path = cursor.word("a FIFO")
     if not path.startswith("/"):
-        raise cursor.reject(f"'{path}' is not a full path", "write the full path of the pipe")
+        raise cursor.reject(f"'{path}' is not an absolute path", "use the absolute path of the FIFO")
     user = cursor.word() if cursor.more() else ""
     return NotifyFifo(path=path, user=user, group=cursor.word().removeprefix(":") if cursor.more() else "")
 
@@ -109,72 +109,76 @@ def _fifo(cursor: Cursor) -> NotifyFifo:
 # -- inside global_defs ----------------------------------------------------------------------------------------------
 
 
-def _worker_rows(prefix: str, worker: str) -> tuple[Keyword[Any], ...]:
-    """Return the keywords that both workers have, for the worker named ``worker``."""
+def _worker_rows(prefix: str, worker: str, role: str) -> tuple[Keyword[Any], ...]:
+    """Return the keywords that both workers have. ``worker`` is the name in descriptions, ``role`` the one in the process name."""
     return (
-        Keyword(f"{prefix}_priority", integer(-20, 19, "a nice value"), f"nice value of the {worker} worker"),
-        Keyword(f"{prefix}_rlimit_rttime", integer(1, MAX_UINT, "a time", "µs"), f"CPU time of the {worker} worker between two waits, with real-time priority"),
+        Keyword(f"{prefix}_priority", integer(-20, 19, "a nice value"), f"nice value of the {worker} process"),
+        Keyword(f"{prefix}_rlimit_rttime", integer(1, MAX_UINT, "a time", "µs"), f"CPU time that the {worker} process may use without blocking while it has real-time priority (RLIMIT_RTTIME)"),
         Keyword(
             f"{prefix}_rlimit_rtime", integer(1, MAX_UINT, "a time", "µs"), f"old spelling of {prefix}_rlimit_rttime", alias_of=f"{prefix}_rlimit_rttime",
             note=f"'{prefix}_rlimit_rtime' is the old spelling",
         ),
-        Keyword(f"{prefix}_no_swap", flag(), f"lock the memory of the {worker} worker", default=ProcessSettings().no_swap),
-        Keyword(f"{prefix}_cpu_affinity", Argument(_cpus, "N …", "", f"0..{MAX_CPUS - 1}"), f"processors that the {worker} worker runs on"),
-        Keyword(f"{prefix}_process_name", Argument(_title, "NAME"), f"name of the {worker} worker in ps and top", default_text=f"relevo-{worker}"),
+        Keyword(f"{prefix}_no_swap", flag(), f"lock the memory of the {worker} process so that it is never swapped out", default=ProcessSettings().no_swap),
+        Keyword(f"{prefix}_cpu_affinity", Argument(_cpus, "N …", "", f"0..{MAX_CPUS - 1}"), f"CPUs on which the {worker} process may run"),
+        Keyword(f"{prefix}_process_name", Argument(_title, "NAME"), f"name of the {worker} process in ps and top", default_text=f"relevo-{role}"),
     )  # fmt: skip
 
 
 _REALTIME: Final = integer(-(2**31), 2**31 - 1, "a real-time priority", least=1, most=99)
-_ALWAYS_REALTIME: Final = "the director has real-time priority from its start (vrrp_rt_priority)"
-_ALWAYS_NAMED: Final = "the processes have names of their own"
+_ALWAYS_REALTIME: Final = "the VRRP process has real-time priority from startup (vrrp_rt_priority)"
+_ALWAYS_NAMED: Final = "Relevo's processes always have distinct names"
 
 PIPES: Final = {
     field: (
         Keyword(f"{prefix}notify_fifo", Argument(_fifo, "PATH [USER [GROUP]]"), meaning),
-        Keyword(f"{prefix}notify_fifo_script", script(), f"script that reads {prefix}notify_fifo; gets its path"),
+        Keyword(
+            f"{prefix}notify_fifo_script",
+            script(),
+            f"script that reads events from {prefix}notify_fifo; it receives the path of the FIFO as an argument",
+        ),
     )
     for field, prefix, meaning in (
-        ("everything", "", "pipe that gets a line for every event"),
-        ("vrrp", "vrrp_", "the same for VRRP alone"),
-        ("services", "lvs_", "the same for virtual and real servers alone"),
+        ("everything", "", "FIFO that receives one line for each VRRP, virtual server and real server event"),
+        ("vrrp", "vrrp_", "FIFO that receives one line for each VRRP event"),
+        ("services", "lvs_", "FIFO that receives one line for each virtual server and real server event"),
     )
 }
-"""The keywords of each FIFO and of its reading script, by the field of ``NotifyFifos``."""
+"""The keywords of each FIFO and of its reader script, keyed by the field of ``NotifyFifos``."""
 
 KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("process_name", Argument(_title, "NAME"), "name of the supervisor in ps and top", target="name", default_text="relevo"),
-    Keyword("vrrp_rt_priority", _REALTIME, "real-time priority of the director worker", default_text=f"{DEFAULT_REALTIME_PRIORITY} where the kernel allows it"),
-    unneeded("process_names", flag(), "give processes names", _ALWAYS_NAMED),
-    *_worker_rows("vrrp", "director"),
-    *_worker_rows("checker", "balancer"),
-    Keyword("checker_rt_priority", _REALTIME, "real-time priority of the balancer worker"),
+    Keyword("process_name", Argument(_title, "NAME"), "name of the supervisor process in ps and top", target="name", default_text="relevo"),
+    Keyword("vrrp_rt_priority", _REALTIME, "real-time priority of the VRRP process", default_text=f"{DEFAULT_REALTIME_PRIORITY} where the kernel allows it"),
+    unneeded("process_names", flag(), "give each process a distinct name", _ALWAYS_NAMED),
+    *_worker_rows("vrrp", "VRRP", "director"),
+    *_worker_rows("checker", "balancer", "balancer"),
+    Keyword("checker_rt_priority", _REALTIME, "real-time priority of the balancer process"),
     Keyword(
         "lvs_process_name", Argument(_title, "NAME"), "old spelling of checker_process_name", alias_of="checker_process_name",
         note="'lvs_process_name' is the old spelling of 'checker_process_name'",
     ),
-    unneeded("max_auto_priority", Argument(_auto_priority, "[N]", "", "-1..99"), "real-time priority when timers are late", _ALWAYS_REALTIME),
-    unneeded("min_auto_priority_delay", integer(0, 10_000_000, "a delay", "µs"), "lateness that counts", _ALWAYS_REALTIME),
-    Keyword("umask", Argument(_umask, "N | NAME …", "", "0..0777"), "permissions that new files lack", default_text="what the daemon is started with"),
-    Keyword("startup_script", script(), "script run before everything else"),
-    Keyword("startup_script_timeout", whole_seconds(1, LONGEST_SCRIPT_S, "a time limit"), "time limit of startup_script", target="startup_script_timeout_s"),
-    Keyword("shutdown_script", script(), "script run after everything else"),
-    Keyword("shutdown_script_timeout", whole_seconds(1, LONGEST_SCRIPT_S, "a time limit"), "time limit of shutdown_script", target="shutdown_script_timeout_s"),
-    Keyword("set_supplementary_groups", flag(), "scripts get the other groups of their user", target="supplementary_groups"),
-    Keyword("random_seed", integer(0, MAX_UINT, "a number"), "makes ${_RANDOM} repeatable"),
+    unneeded("max_auto_priority", Argument(_auto_priority, "[N]", "", "-1..99"), "highest real-time priority to which keepalived raises itself when its timers run late", _ALWAYS_REALTIME),
+    unneeded("min_auto_priority_delay", integer(0, 10_000_000, "a delay", "µs"), "timer delay above which keepalived raises its real-time priority", _ALWAYS_REALTIME),
+    Keyword("umask", Argument(_umask, "N | NAME …", "", "0..0777"), "permission bits that are cleared on the files that the daemon creates", default_text="inherited from the parent process"),
+    Keyword("startup_script", script(), "script to run at startup, before anything else"),
+    Keyword("startup_script_timeout", whole_seconds(1, LONGEST_SCRIPT_S, "a timeout"), "timeout of startup_script", target="startup_script_timeout_s"),
+    Keyword("shutdown_script", script(), "script to run at shutdown, after everything else"),
+    Keyword("shutdown_script_timeout", whole_seconds(1, LONGEST_SCRIPT_S, "a timeout"), "timeout of shutdown_script", target="shutdown_script_timeout_s"),
+    Keyword("set_supplementary_groups", flag(), "run scripts with the supplementary groups of their user", target="supplementary_groups"),
+    Keyword("random_seed", integer(0, MAX_UINT, "a number"), "seed that makes the values of ${_RANDOM} repeatable"),
     *(row for pair in PIPES.values() for row in pair),
-    Keyword("fifo_write_vrrp_states_on_reload", flag(), "repeat the states in the pipe after a reload", target="states_on_reload"),
-    Keyword("vrrp_notify_priority_changes", boolean(), "changes of the effective priority go to the pipe"),
-    Keyword("rs_init_notifies", boolean(), "run notify_up of the servers that are up at the start, and tell the pipes"),
-    Keyword("checker_log_all_failures", boolean(), "log each failed check, not only the first of a row and the last"),
-    Keyword("disable_local_igmp", flag(), "no membership reports for 224.0.0.0/24"),
-    Keyword("reload_time_file", Argument(_file, "PATH"), "file with the time of a reload: [[YY]YY-MM-DD ]HH:MM:SS[Z]", target="time_file", default_text="none"),
-    Keyword("reload_repeat", flag(), "a time without a date counts every day; else the file is removed", target="repeat"),
+    Keyword("fifo_write_vrrp_states_on_reload", flag(), "write the state of each VRRP instance to the notify FIFOs again after a reload", target="states_on_reload"),
+    Keyword("vrrp_notify_priority_changes", boolean(), "write changes of an instance's effective priority to the notify FIFOs"),
+    Keyword("rs_init_notifies", boolean(), "at startup, run notify_up and write to the notify FIFOs for each real server that is up"),
+    Keyword("checker_log_all_failures", boolean(), "log every failed health check, not only the first and the last of consecutive failures"),
+    Keyword("disable_local_igmp", flag(), "send no IGMP membership reports for groups in 224.0.0.0/24"),
+    Keyword("reload_time_file", Argument(_file, "PATH"), "file that contains the time of a scheduled reload: [[YY]YY-MM-DD ]HH:MM:SS[Z]", target="time_file", default_text="none"),
+    Keyword("reload_repeat", flag(), "repeat the reload daily if the time in `reload_time_file` has no date; without this keyword the file is removed", target="repeat"),
     Keyword(
         "reload_file", Argument(lambda cursor: _file(cursor) if cursor.more() else MARKER, "[PATH]"),
-        f"file that exists while the configuration is read; {MARKER} if it has no name", target="marker", default_text="none",
+        f"marker file that exists while the configuration is being read; {MARKER} if no path is given", target="marker", default_text="none",
     ),
     *(
-        Keyword(f"{name}_dump_file", text("a file"), f"where keepalived's dump of {signal} goes", target=name, default_text="none with relevo run")
+        Keyword(f"{name}_dump_file", text("a file"), f"file to which the {name} dump is written on {signal}, in keepalived's format", target=name, default_text="none with relevo run")
         for name, signal in (("state", "SIGUSR1"), ("stats", "SIGUSR2"), ("json", "SIGRTMIN+2"))
     ),
 )  # fmt: skip
@@ -182,10 +186,10 @@ KEYWORDS: Final[tuple[Keyword[Any], ...]] = (
 # -- outside any block -----------------------------------------------------------------------------------------------
 
 ROOT_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("net_namespace", text("a network namespace"), "network namespace to run in"),
-    Keyword("child_wait_time", seconds(0, 4294, "a time"), "how long a stop waits for workers", target="child_wait_time_s"),
-    Keyword("instance", Argument(_instance, "NAME"), "name of this daemon, if there are several: in the names of the PID files"),
-    Keyword("use_pid_dir", flag(), "the PID files of relevo-keepalived are in /run/keepalived"),
+    Keyword("net_namespace", text("a network namespace"), "network namespace in which the daemon runs"),
+    Keyword("child_wait_time", seconds(0, 4294, "a time"), "time that the supervisor waits for its child processes at shutdown", target="child_wait_time_s"),
+    Keyword("instance", Argument(_instance, "NAME"), "name that distinguishes several daemons on one host; it becomes part of the PID file names"),
+    Keyword("use_pid_dir", flag(), "put the PID files of relevo-keepalived in /run/keepalived"),
 )  # fmt: skip
 
 # -- the models ------------------------------------------------------------------------------------------------------
@@ -213,17 +217,17 @@ def _worker(defaults: Fields, prefix: str) -> ProcessSettings:
 
 
 def fifos(defaults: Fields) -> NotifyFifos:
-    """Return the notify FIFOs. A path that is named twice is refused: its reader would get each event twice."""
+    """Return the notify FIFOs. A duplicate path is rejected, because its reader would receive each event twice."""
     pipes: dict[str, NotifyFifo] = {}
     for field, (fifo, reader) in PIPES.items():
         pipe, script = defaults.given(fifo), defaults.given(reader)
         if pipe is None:
             if script is not None:
-                message = f"{reader.name} without {fifo.name}: ignored"
+                message = f"{reader.name} requires {fifo.name}: ignored"
                 defaults.report(Severity.ERROR, reader.key, message, f"write {fifo.name} PATH")
         elif any(pipe.path == other.path for other in pipes.values()):
-            message = f"pipe {pipe.path} is named twice: {fifo.name} is ignored"
-            defaults.report(Severity.ERROR, fifo.key, message, "name another one")
+            message = f"FIFO {pipe.path} is already used by another keyword: {fifo.name} is ignored"
+            defaults.report(Severity.ERROR, fifo.key, message, "use a different path")
         else:
             pipes[field] = msgspec.structs.replace(pipe, script=script)
     return defaults.into(NotifyFifos, **pipes)

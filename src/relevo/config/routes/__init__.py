@@ -1,1 +1,1 @@
-"""Routes and rules, of instances and static ones."""
+"""Virtual and static routes and policy routing rules."""

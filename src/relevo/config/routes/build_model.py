@@ -1,4 +1,4 @@
-"""Lines of routes and rules → the model: numbers of tables, interfaces of routes, and priorities of rules that have none."""
+"""Builds routes and rules for the model: resolves table names, default interfaces and missing rule priorities."""
 
 from __future__ import annotations
 
@@ -24,35 +24,33 @@ if TYPE_CHECKING:
 Line = TypeVar("Line", "RouteLine", "RuleLine")
 
 FIRST_PRIORITY: Final = 16_384
-"""Rules without a priority get this one and those below. keepalived counts from there too, in the order of the file."""
+"""Rules without a priority are numbered downwards from here, in file order, as in keepalived."""
 _TABLES: Final = {"default": 253, "main": MAIN_TABLE, "local": 255}
 
 
 class RouteNames:
-    """The tables that a file can name, and the priorities that rules without one get: virtual ones first."""
+    """Resolves routing table names, and assigns priorities to rules that have none, virtual rules first."""
 
     def __init__(self, tables: Mapping[str, int]) -> None:
         self._tables = {**_TABLES, **tables}
         self._next = FIRST_PRIORITY
 
     def routes(self, fields: Fields, row: Keyword[tuple[Located[RouteLine], ...]], interface: str = "") -> tuple[Route, ...]:
-        """Return the routes of a block. A next hop without a gateway and an interface is by ``interface``."""
+        """Return the routes of a block. A next hop with neither a gateway nor a device uses ``interface``."""
         routes: dict[Route, None] = {}
         for line, table in self._lines(fields, row):
             route = line.value.route
             unicast = route.kind == "unicast"
             hops = route.next_hops or ((NextHop(),) if unicast else ())
-            # A hop may have words such as "onlink" alone.
+            # A hop may consist only of options such as "onlink".
             hops = tuple(hop if hop.gateway or hop.device else msgspec.structs.replace(hop, device=interface) for hop in hops)
             if not all(hop.gateway or hop.device for hop in hops):
-                message = f"the route to {route.destination} goes nowhere: it is left out"
-                fields.findings.add(Severity.ERROR, line.at.place(1), message, "write via ADDRESS or dev INTERFACE", row.name)
+                message = f"the route to {route.destination} has no gateway or interface: ignored"
+                fields.findings.add(Severity.ERROR, line.at.place(1), message, "add via ADDRESS or dev INTERFACE", row.name)
                 continue
             if not any(hop.device for hop in route.next_hops) and "no_track" not in line.at.args:
-                message = (
-                    f"keepalived does not watch the route to {route.destination}, which names no interface; here it is watched"
-                )
-                hint = "write dev INTERFACE, for keepalived too" if unicast else ""
+                message = f"the route to {route.destination} has no interface: Relevo monitors it, but keepalived does not"
+                hint = "add dev INTERFACE so that keepalived monitors it too" if unicast else ""
                 fields.findings.add(Severity.NOTE, line.at.place(1), message, hint, row.name)
             routes[msgspec.structs.replace(route, table=table, next_hops=hops)] = None
         return tuple(routes)
@@ -64,21 +62,21 @@ class RouteNames:
             priority = line.value.priority
             if priority is None:
                 priority, self._next = self._next, self._next - 1
-                message = f"the rule has no priority: {priority} is used; keepalived may give it another one"
+                message = f"the rule has no priority: {priority} is used; keepalived may assign a different one"
                 fields.findings.add(Severity.WARNING, line.at.place(1), message, f"write priority {priority}", row.name)
             rules[Rule(priority=priority, table=table, **line.value.values)] = None
         return tuple(rules)
 
     def _lines(self, fields: Fields, row: Keyword[tuple[Located[Line], ...]]) -> Iterator[tuple[Located[Line], int]]:
-        """Yield the lines of a block, each with the number of its table; a table that is not known is reported."""
+        """Yield the lines of a block, each with its table number. Report and skip lines with an unknown table."""
         for line in fields.given(row, ()):
             written = line.value.table
             table = self._tables.get(written) if isinstance(written, str) else written
             if table is not None:
                 yield line, table
                 continue
-            message = f"routing table '{written}' is not known on this machine: the line is left out"
-            hint = "write its number, or name it in /etc/iproute2/rt_tables"
+            message = f"unknown routing table '{written}' on this host: the line is ignored"
+            hint = "use the table number, or define the name in /etc/iproute2/rt_tables"
             fields.findings.add(Severity.ERROR, line.at.place(1), message, hint, row.name)
 
 

@@ -1,4 +1,4 @@
-"""Routes and rules in the words of ip-route(8) and ip-rule(8): ``virtual_…`` ones follow the master, ``static_…`` ones do not.
+"""Routes and rules in the syntax of ip-route(8) and ip-rule(8). ``virtual_…`` ones follow the master; ``static_…`` ones do not.
 
 ::
 
@@ -19,7 +19,7 @@
         }
     }
 
-``route_lines.py`` and ``rule_lines.py`` have the words of a line. They are loaded for the first block: few files have one.
+``parse_route.py`` and ``parse_rule.py`` parse the lines. They are imported on first use, because few files have such blocks.
 """
 
 from __future__ import annotations
@@ -53,7 +53,24 @@ _ROUTES: Final[Argument[tuple[Located[RouteLine], ...]]] = listing(
 _RULES: Final[Argument[tuple[Located[RuleLine], ...]]] = listing(
     _rules, "{ [from NETWORK] [to NETWORK] lookup TABLE [priority N] … }"
 )
-VIRTUAL_ROUTES: Final = Keyword("virtual_routes", _ROUTES, "routes that follow the master (ip-route(8))", again=Again.JOIN)
-VIRTUAL_RULES: Final = Keyword("virtual_rules", _RULES, "rules that follow the master (ip-rule(8))", again=Again.JOIN)
-STATIC_ROUTES: Final = Keyword("static_routes", _ROUTES, "routes that this node has while the daemon runs", again=Again.JOIN)
-STATIC_RULES: Final = Keyword("static_rules", _RULES, "rules that this node has while the daemon runs", again=Again.JOIN)
+VIRTUAL_ROUTES: Final = Keyword(
+    "virtual_routes",
+    _ROUTES,
+    "routes that are installed while the instance is master, in the syntax of ip-route(8)",
+    again=Again.JOIN,
+)
+VIRTUAL_RULES: Final = Keyword(
+    "virtual_rules",
+    _RULES,
+    "policy routing rules that are installed while the instance is master, in the syntax of ip-rule(8)",
+    again=Again.JOIN,
+)
+STATIC_ROUTES: Final = Keyword(
+    "static_routes", _ROUTES, "routes that are installed while the daemon runs, whatever the VRRP state", again=Again.JOIN
+)
+STATIC_RULES: Final = Keyword(
+    "static_rules",
+    _RULES,
+    "policy routing rules that are installed while the daemon runs, whatever the VRRP state",
+    again=Again.JOIN,
+)

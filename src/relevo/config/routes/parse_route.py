@@ -1,4 +1,4 @@
-"""Parses a line of ``static_routes`` or ``virtual_routes``, which has the words of ip-route(8).
+"""Parses a line of ``static_routes`` or ``virtual_routes``, in the syntax of ip-route(8).
 
 ::
 
@@ -8,10 +8,10 @@
         10.10.0.0/16 nexthop via 192.0.2.8 weight 3 nexthop dev eth1 onlink
     }
 
-The words may come in any order, even before the destination. So ``_Draft`` first collects them, and then checks the route as a
-whole. A mistake rejects the line: half a route would send packets elsewhere.
+Options may come in any order, even before the destination, so ``_Draft`` first collects them and then validates the whole route.
+Any error rejects the line, because a partial route would misdirect packets.
 
-A new word is added to ``_OPTIONS``, or to ``_HOP_OPTIONS`` if each next hop has its own, and to ``wire/routes.py``.
+Add a new option to ``_OPTIONS``, or to ``_HOP_OPTIONS`` if it is per next hop, and to ``wire/routes.py``.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ from relevo.model.routes import MAIN_TABLE, NextHop, Route
 _FORWARDING: Final = ("unicast", "local", "broadcast", "multicast")
 _KINDS: Final = (*_FORWARDING, "throw", "unreachable", "prohibit", "blackhole")
 _TIMES: Final = {"rtt": 8, "rttvar": 4, "rto_min": 1}
-"""The metrics that are times, with the kernel's units in a millisecond. A number without a suffix is in these units."""
+"""The time metrics, with the number of kernel units per millisecond. A number without a suffix is in kernel units."""
 _METRICS: Final = (
     *_TIMES, "mtu", "window", "ssthresh", "cwnd", "advmss", "reordering", "hoplimit", "initcwnd", "initrwnd", "quickack",
     "features", "fastopen_no_cookie",
 )  # fmt: skip
 _MAX_MILLISECONDS: Final = (2**32 - 1) // 8
-"""The longest time: the kernel keeps ``rtt`` in 32 bits, in eighths of a millisecond."""
+"""The maximum time: the kernel stores ``rtt`` in 32 bits, in eighths of a millisecond."""
 _ECN: Final = 1
-"""``RTAX_FEATURE_ECN``, the only bit of ``features`` that has a word."""
+"""``RTAX_FEATURE_ECN``, the only bit of ``features`` that has a name."""
 
 
 class RouteLine(msgspec.Struct, frozen=True):
@@ -52,11 +52,11 @@ def read_route(cursor: Cursor) -> RouteLine:
     draft = _Draft()
     while cursor.more():
         draft.take(cursor, cursor.word())
-    return RouteLine(draft.route(cursor), draft.table or MAIN_TABLE)  # to the kernel, table 0 is the main one too
+    return RouteLine(draft.route(cursor), draft.table or MAIN_TABLE)  # the kernel also treats table 0 as main
 
 
 class _Draft(msgspec.Struct):
-    """A route, as far as its line has been read."""
+    """A partially parsed route."""
 
     destination: str = ""
     kind: str = "unicast"
@@ -68,12 +68,12 @@ class _Draft(msgspec.Struct):
     leading_hop: dict[str, Any] = {}
     """The values of ``_HOP_OPTIONS`` before the first ``nexthop``, by field of ``NextHop``."""
     hops: list[dict[str, Any]] = []
-    """The same for each ``nexthop``."""
+    """The values of ``_HOP_OPTIONS`` for each ``nexthop``."""
     further_gateways: list[str] = []
-    """Of ``gw A or B``, the spelling of two next hops in old releases of keepalived."""
+    """The gateways after ``or`` in ``gw A or B``, the syntax for two next hops in old keepalived releases."""
 
     def take(self, cursor: Cursor, word: str) -> None:
-        """Take a word, and read its value if it has one."""
+        """Apply an option, and read its value if it has one."""
         if word in _OPTIONS:
             field, read = _OPTIONS[word]
             self.options[field] = read(cursor, word)
@@ -93,7 +93,7 @@ class _Draft(msgspec.Struct):
             self.kind = word
         elif word in NO_EFFECT:
             skip(cursor, word)
-        elif word not in ("inet", "inet6"):  # these only give "default" its IP version: see ``_destination``
+        elif word not in ("inet", "inet6"):  # these only set the IP version of "default": see ``_destination``
             self.destination = _destination(cursor, word)
 
     def _take_metric(self, cursor: Cursor, name: str) -> None:
@@ -108,21 +108,24 @@ class _Draft(msgspec.Struct):
             self.metrics[name] = _milliseconds(cursor, name) if name in _TIMES else number(cursor, name)
 
     def route(self, cursor: Cursor) -> Route:
-        """Return the finished route, or reject it if its parts do not fit together."""
+        """Return the finished route, or reject it if its options are inconsistent."""
         if not self.destination:
-            raise cursor.reject("the route has no destination: it is left out", "write a network such as 10.0.0.0/8, or default")
+            raise cursor.reject("the route has no destination: ignored", "add a network such as 10.0.0.0/8, or default")
         hops = self._next_hops()
         for address in (*(hop.gateway for hop in hops), self.options.get("source", "")):
             if address and (":" in address) != (":" in self.destination):
-                message = f"{address} is of another IP version than {self.destination}: the route is left out"
-                raise cursor.reject(message, "write addresses of one version")
+                message = f"{address} and {self.destination} have different IP versions: the route is ignored"
+                raise cursor.reject(message, "use one IP version")
         if hops and self.kind not in _FORWARDING:
-            raise cursor.reject(f"a {self.kind} route goes nowhere: the route is left out", f"remove via and dev, or {self.kind}")
+            message = f"a route of type {self.kind} cannot have a next hop: the route is ignored"
+            raise cursor.reject(message, f"remove via and dev, or remove {self.kind}")
         metrics, locked = tuple(self.metrics.items()), tuple(self.locked_metrics)
         return Route(destination=self.destination, kind=self.kind, next_hops=hops, metrics=metrics, locked=locked, **self.options)
 
     def _next_hops(self) -> tuple[NextHop, ...]:
-        """Words before the first ``nexthop`` are a hop of their own if they name a gateway; else they apply to all hops."""
+        """Options before the first ``nexthop`` form a separate hop if they include a gateway; otherwise they apply to all
+        hops.
+        """
         hops = [hop for hop in self.hops if hop]
         if hops and "gateway" not in self.leading_hop:
             return tuple(NextHop(**(self.leading_hop | hop)) for hop in hops)
@@ -130,7 +133,7 @@ class _Draft(msgspec.Struct):
         return tuple(NextHop(**hop) for hop in (self.leading_hop, *alternatives, *hops) if hop)
 
 
-# -- values: each reader gets the cursor, and the word that it has just passed -------------------------------------------
+# -- value parsers: each takes the cursor and the option that was just read ----------------------------------------------
 
 
 def _destination(cursor: Cursor, word: str) -> str:
@@ -151,7 +154,7 @@ def _milliseconds(cursor: Cursor, option: str) -> int:
     unit = next((unit for unit in ("ms", "s") if text.endswith(unit)), "")
     digits, scale = text.removesuffix(unit), 1000 if unit == "s" else 1
     if not is_decimal(digits, _MAX_MILLISECONDS // scale):
-        raise cursor.reject(f"'{text}' is not a time for {option}: the line is left out", "write 200ms or 1s")
+        raise cursor.reject(f"invalid time '{text}' for {option}: the line is ignored", "write 200ms or 1s")
     return int(digits) * scale if unit else math.ceil(int(digits) / _TIMES[option])
 
 
@@ -165,7 +168,7 @@ def _scope(cursor: Cursor, option: str) -> int:
         return SCOPES[word]
     if is_decimal(word, 255):
         return int(word)
-    raise cursor.reject(f"'{word}' is not a scope: the route is left out", f"one of {' '.join(SCOPES)}, or a number up to 255")
+    raise cursor.reject(f"invalid scope '{word}': the route is ignored", f"one of {' '.join(SCOPES)}, or a number up to 255")
 
 
 def _preference(cursor: Cursor, option: str) -> str:
@@ -174,7 +177,7 @@ def _preference(cursor: Cursor, option: str) -> str:
 
 def _congestion_control(cursor: Cursor, option: str) -> str:
     if cursor.takes("lock"):
-        cursor.report(Severity.NOTE, "'lock' has no effect here: unlike in keepalived, a program may choose another congctl")
+        cursor.report(Severity.NOTE, "'lock' has no effect in Relevo: unlike in keepalived, a program may select another congctl")
     return cursor.value_of(option, "a name")
 
 
@@ -200,11 +203,11 @@ _OPTIONS: Final[Options] = {
     "pref": ("preference", _preference),
     "congctl": ("congestion_control", _congestion_control),
 }
-"""Words of a route, each with its field of ``Route``."""
+"""Route options, each with its field of ``Route`` and its parser."""
 _HOP_OPTIONS: Final[Options] = {
     **dict.fromkeys(("via", "gw"), ("gateway", _gateway)),
     **dict.fromkeys(("dev", "oif"), ("device", device)),
     "weight": ("weight", _weight),
     "onlink": ("onlink", _onlink),
 }
-"""Words of a next hop, each with its field of ``NextHop``. They may stand before any ``nexthop`` too."""
+"""Next-hop options, each with its field of ``NextHop`` and its parser. They may also precede the first ``nexthop``."""

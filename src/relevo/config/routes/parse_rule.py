@@ -1,4 +1,4 @@
-"""A line of rules (ip-rule(8)): which packets, and what becomes of them.
+"""Parses a line of ``static_rules`` or ``virtual_rules``: a selector and an action, in the syntax of ip-rule(8).
 
 ::
 
@@ -8,7 +8,7 @@
         ipproto tcp dport 8000-8099 uidrange 1000-1999 lookup 8 priority 102
     }
 
-Who adds a word adds it to ``_OPTIONS`` or to ``_FLAGS``, and to ``wire/policy_rules.py``.
+Add a new option to ``_OPTIONS`` or ``_FLAGS``, and to ``wire/policy_rules.py``.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from relevo.model.routes import MAIN_TABLE
 
 
 class RuleLine(msgspec.Struct, frozen=True):
-    """The fields of a ``Rule``, but for its table, which is as written, and its priority. ``None`` is one to be chosen later."""
+    """A parsed rule: the other fields of ``Rule``, the table as written, and the priority (``None``: assigned later)."""
 
     values: dict[str, Any]
     table: int | str
@@ -47,7 +47,7 @@ def _mark(cursor: Cursor, option: str) -> tuple[int, int]:
     mark, slash, mask = text.partition("/")
     value, bits = as_number(mark), as_number(mask) if slash else MAX_UINT
     if value is None or bits is None:
-        raise cursor.reject(f"'{text}' is not a firewall mark: the rule is left out", "write MARK or MARK/MASK")
+        raise cursor.reject(f"invalid firewall mark '{text}': the rule is ignored", "write MARK or MARK/MASK")
     return value, bits
 
 
@@ -57,7 +57,7 @@ def _range(most: int) -> Callable[[Cursor, str], tuple[int, int]]:
         first, dash, last = text.partition("-")
         ends = (first, last if dash else first)
         if not all(is_decimal(end, most) for end in ends) or int(ends[0]) > int(ends[1]):
-            raise cursor.reject(f"'{text}' is not a range for {option}: the rule is left out", f"write N or N-N, up to {most}")
+            raise cursor.reject(f"invalid range '{text}' for {option}: the rule is ignored", f"write N or N-N, up to {most}")
         return int(ends[0]), int(ends[1])
 
     return read
@@ -74,8 +74,8 @@ def _realms(cursor: Cursor, option: str) -> int:
     first, slash, last = text.partition("/")
     source, destination = (first, last) if slash else ("0", first)
     if not is_decimal(source, 65535) or not is_decimal(destination, 65535):
-        raise cursor.reject(f"'{text}' is not a realm: the rule is left out", "write numbers: [SOURCE/]DESTINATION")
-    return int(source) << 16 | int(destination)  # the kernel has both in one attribute
+        raise cursor.reject(f"invalid realm '{text}': the rule is ignored", "write numbers: [SOURCE/]DESTINATION")
+    return int(source) << 16 | int(destination)  # the kernel stores both in one attribute
 
 
 _OPTIONS: Final[Options] = {
@@ -97,7 +97,7 @@ _OPTIONS: Final[Options] = {
     "sport": ("source_ports", _range(65535)),
     "dport": ("destination_ports", _range(65535)),
 }
-"""Words that take a value, each with its field of ``Rule``."""
+"""Options that take a value, each with its field of ``Rule`` and its parser."""
 _FLAGS: Final[dict[str, tuple[str, Any]]] = {
     "not": ("inverted", True),
     "l3mdev": ("l3mdev", True),
@@ -105,27 +105,27 @@ _FLAGS: Final[dict[str, tuple[str, Any]]] = {
     "inet6": ("ipv6", True),
     **{action: ("action", action) for action in ("nop", "blackhole", "prohibit", "unreachable")},
 }
-"""Words without a value, each with its field of ``Rule`` and what that becomes."""
+"""Options without a value, each with its field of ``Rule`` and the value that it sets."""
 
 
 def read_rule(cursor: Cursor) -> RuleLine:
-    """Read a line."""
+    """Parse one rule."""
     values = _values(cursor)
     written_table, priority = values.pop("table", ""), values.pop("priority", None)
-    if "mark" in values:  # one word, two fields
+    if "mark" in values:  # one option sets two fields
         values["mark"], values["mask"] = values["mark"]
     if "target" in values:
         values["action"] = "goto"
     looks_up = "action" not in values and "l3mdev" not in values
     if looks_up and written_table == 0:  # the kernel would choose an empty table
-        raise cursor.reject("a rule cannot look into table 0: it is left out", "write lookup main, or another number")
+        raise cursor.reject("a rule cannot look up table 0: ignored", "use lookup main, or another table number")
     if looks_up and not written_table:
-        raise cursor.reject("the rule says nothing to do: it is left out", "write lookup TABLE, or blackhole")
+        raise cursor.reject("the rule has no action: ignored", "add lookup TABLE, or blackhole")
     values["ipv6"] = _is_ipv6(cursor, values)
     if values["ipv6"] and values.get("realms"):
-        raise cursor.reject("realms are for IPv4: the rule is left out", "remove the word")
+        raise cursor.reject("realms apply only to IPv4: the rule is ignored", "remove the realms option")
     _write_as_listed(values)
-    # Beside another action the kernel lists no table, whatever it was told.
+    # For other actions the kernel reports no table, even if one was given.
     return RuleLine(values, written_table if looks_up else MAIN_TABLE, priority)
 
 
@@ -141,23 +141,23 @@ def _values(cursor: Cursor) -> dict[str, Any]:
             values[field] = value
         elif word in NO_EFFECT:
             skip(cursor, word)
-        elif word != "type":  # which may stand before an action
+        elif word != "type":  # "type" may precede an action
             raise refuse(cursor, word, "rule")
     return values
 
 
 def _is_ipv6(cursor: Cursor, values: dict[str, Any]) -> bool:
-    """Return the IP version of a rule: that of its addresses, or the named one if it has none."""
+    """Whether a rule is IPv6, according to its addresses or, if it has none, to ``inet`` or ``inet6``."""
     versions = {":" in values[end] for end in ("source", "destination") if values.get(end)}
     if "ipv6" in values:
         versions.add(values["ipv6"])
     if len(versions) > 1:
-        raise cursor.reject("the addresses are of different IP versions: the rule is left out", "write one rule for each version")
+        raise cursor.reject("the rule mixes IPv4 and IPv6: ignored", "write one rule for each version")
     return True in versions
 
 
 def _write_as_listed(values: dict[str, Any]) -> None:
-    """Leave out what the kernel does not list: the director looks for the same rule there, and would add it again and again."""
+    """Remove values that the kernel does not report. Otherwise the VRRP process would never find the rule, and keep adding it."""
     for end in ("source", "destination"):
         if values.get(end, "").endswith("/0"):
             del values[end]

@@ -1,1 +1,1 @@
-"""``virtual_server``, its real servers and their checks."""
+"""The ``virtual_server`` block, its real servers and their health checks."""

@@ -1,8 +1,8 @@
 """Builds the virtual servers of the model from their ``virtual_server`` blocks.
 
-``_service`` builds one service: ``members`` finds its addresses and marks, ``servers`` its real servers, and this module the
-settings that depend on several lines. ``_ServiceTable`` then settles conflicts between services. An invalid service is left out
-with a finding, and the others are still used.
+``_service`` builds one service: ``members_of`` finds its addresses and marks, ``servers`` builds its real servers, and the rest
+derives the settings that depend on several lines. ``_ServiceTable`` then resolves conflicts between services. An invalid service
+is reported and skipped; the others are still used.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def services(
     above_services = above_servers = NO_BLOCKS.with_block(defaults)
     for fields in blocks:
         fields.above = above_services
-        if not above_servers.serves(fields):  # a thousand services may differ in nothing that their servers inherit
+        if not above_servers.serves(fields):  # many services can share the settings that their servers inherit
             above_servers = above_services.with_block(fields)
         declared = _service(fields, above_servers, groups, local_groups)
         service = None if declared is None else table.add(declared, fields)
@@ -69,15 +69,15 @@ def services(
 
 
 class _ServiceTable:
-    """The services so far. The data plane finds the service of a packet by a key, an address or a mark: no two may share one."""
+    """The services built so far. The data plane looks up a service by key (an address or a mark), so keys must be unique."""
 
     def __init__(self) -> None:
         self.by_declared_keys: dict[frozenset[ServiceKey], VirtualServer] = {}
         self._owners: dict[ServiceKey, str] = {}  # the name of the service that has each key
-        self._namesakes: Counter[tuple[str, int]] = Counter()  # services by group and mark: their names must differ
+        self._namesakes: Counter[tuple[str, int]] = Counter()  # counts services per group and mark, to make names unique
 
     def add(self, service: VirtualServer, fields: Fields) -> VirtualServer | None:
-        """Add a service, and return what it has become; ``None`` if earlier services have all its keys."""
+        """Add a service and return it as stored, or ``None`` if all its keys belong to earlier services."""
         keys, head = frozenset(service.keys), (service.group, service.mark)
         if keys in self.by_declared_keys:
             joined = self.by_declared_keys[keys] = _joined(self.by_declared_keys[keys], service, fields)
@@ -93,33 +93,33 @@ class _ServiceTable:
 
 
 def _joined(first: VirtualServer, second: VirtualServer, fields: Fields) -> VirtualServer:
-    """Join two blocks with the same keys. keepalived adds the service twice, ignores IPVS's "exists", and gets the same."""
-    message = f"virtual server {first.name} is declared above too: it gets the real servers of both blocks"
+    """Merge two blocks with the same keys. keepalived has the same result: it adds the service twice and ignores EEXIST."""
+    message = f"virtual server {first.name} is declared twice: the real servers of both blocks are merged"
     same_settings = msgspec.structs.replace(second, real_servers=first.real_servers, namesakes=first.namesakes) == first
     if same_settings:
         fields.report(Severity.NOTE, "", message)
     else:
-        message += ", and scheduler, persistence, quorum, sorry server and sources of the first alone"
-        fields.report(Severity.WARNING, "", message, "put its servers into one block")
+        message += ", but only the first block's scheduler, persistence, quorum, sorry server and discovery sources apply"
+        fields.report(Severity.WARNING, "", message, "put all its real servers in one block")
     listed = {server.endpoint for server in first.real_servers}
     added = (server for server in second.real_servers if server.endpoint not in listed)
     return msgspec.structs.replace(first, real_servers=(*first.real_servers, *added))
 
 
 def _without_taken(service: VirtualServer, taken: Mapping[ServiceKey, str], fields: Fields) -> VirtualServer | None:
-    """Return a service without the addresses and marks that others have; ``None`` if it has no other."""
+    """Return the service without the addresses and marks of other services, or ``None`` if none remain."""
     conflict = next((key for key in service.keys if key in taken), None)
     if conflict is None:
         return service
     free = tuple(key for key in service.keys if key not in taken)
-    consequence = f"serves {len(free)} of its {len(service.keys)} members" if free else "is left out"
-    message = f"{conflict} belongs to virtual server {taken[conflict]} already: {service.name} {consequence}"
-    fields.report(Severity.ERROR, "", message, "let every address and mark be in one virtual server")
+    consequence = f"serves {len(free)} of its {len(service.keys)} members" if free else "is ignored"
+    message = f"{conflict} already belongs to virtual server {taken[conflict]}: {service.name} {consequence}"
+    fields.report(Severity.ERROR, "", message, "use each address and mark in only one virtual server")
     return msgspec.structs.replace(service, endpoint=free[0].endpoint, members=free) if free else None
 
 
 def _positions(fields: Fields, service: VirtualServer) -> Iterator[Position]:
-    """Yield where the service's settings are written, for findings that later checks make."""
+    """Yield the source positions of the service's settings, for the diagnostics of later checks."""
     block = ("virtual_server", service.name)
     for keyword in (*fields.origin, ""):
         yield (*block, keyword), *fields.located(keyword)
@@ -134,17 +134,17 @@ def _positions(fields: Fields, service: VirtualServer) -> Iterator[Position]:
 def _service(
     fields: Fields, above_servers: Outer, groups: Mapping[str, Group], local_groups: Mapping[str, Group]
 ) -> VirtualServer | None:
-    """Make a virtual server of its block; ``None`` (with a finding) when it cannot be used."""
+    """Build a virtual server from its block. If it is unusable, report that and return ``None``."""
     follow_the_order(fields)
     members = members_of(fields, groups)
     protocol = _protocol(fields)
     if not members:
         return None
-    endpoint = members[0].endpoint  # the first member stands for a group
+    endpoint = members[0].endpoint  # the first member represents a group
     client_ports = {member.endpoint.port for member in members if not member.mark}
     sources, sorry = fields.given(DISCOVER, ()), fields.given(SORRY_SERVER)
     if not fields.given(REAL_SERVERS) and sorry is None and not sources:
-        message = f"virtual server {_head_as_written(fields, endpoint)} has no real server: left out, as in keepalived"
+        message = f"virtual server {_head_as_written(fields, endpoint)} has no real server: ignored, as in keepalived"
         fields.report(Severity.WARNING if is_empty(fields) else Severity.ERROR, "", message, "add a real_server block")
         return None
     method = fields.effective(KIND)
@@ -154,7 +154,7 @@ def _service(
     persistence_timeout_s, granularity = persistence(fields, members)
     sources = _with_ports(sources, None if "mark" in fields else protocol, template)
     quorum, hysteresis = _quorum(fields, () if sources else servers)
-    # ``into`` takes every other field from the keyword that targets it. Only what depends on several lines is named here.
+    # ``into`` fills every other field from its keyword. Only the values that depend on several lines are passed here.
     return fields.into(
         VirtualServer,
         endpoint=endpoint,
@@ -186,29 +186,29 @@ def _sorry_server(fields: Fields, declared: Endpoint, service: Endpoint, client_
     port = inherited_port(fields, service)
     forwarding = fields.given(SORRY_METHOD, fields.effective(KIND)).forwarding
     if (":" in declared.address) != (":" in service.address) and not may_mix(fields, forwarding):
-        message = f"{declared} and the virtual server are of different IP versions: left out"
+        message = f"sorry server {declared} and the virtual server have different IP versions: ignored"
         fields.report(Severity.ERROR, SORRY_SERVER.key, message, MIXING)
         return None
     if forwarding not in KEEPS_PORT:
         if declared.port:
             return declared
         if port:
-            message = f"the sorry server gets port {port}, that of the service; keepalived's gets port 0"
-            fields.report(Severity.NOTE, SORRY_SERVER.key, message, "write the port behind its address")
+            message = f"the sorry server has no port: the service's port {port} is used, whereas keepalived uses port 0"
+            fields.report(Severity.NOTE, SORRY_SERVER.key, message, "add the port after the sorry server's address")
     if declared.port and client_ports - {declared.port}:
-        message = f"{forwarding} cannot change the port: {port or 'that of the packet'} is used"
-        fields.report(Severity.WARNING, SORRY_SERVER.key, message, "write the port of the virtual server")
+        message = f"{forwarding} cannot change the port: {port or 'the original destination port'} is used"
+        fields.report(Severity.WARNING, SORRY_SERVER.key, message, "use the port of the virtual server")
     return Endpoint(declared.address, port)
 
 
 def is_empty(fields: Fields) -> bool:
-    """Whether a block names no server, not even in a line that was refused. Programs that write pools leave such blocks."""
+    """Whether a block lists no server, not even in a rejected line. Configuration generators produce such blocks."""
     keywords = (REAL_SERVERS.name, SORRY_SERVER.name, DISCOVER.name)
     return not any(line.block is not None or line.keyword in keywords for line in fields.cursor.statement.block or ())
 
 
 def _discovery(fields: Fields, sources: tuple[Source, ...]) -> Discovery:
-    """Return the sources with their guard. Kubernetes needs none unless asked: a pod that it does not list is gone."""
+    """Build ``Discovery``. Kubernetes has no removal limit by default, because a pod that it does not list is gone."""
     if MAX_LEAVING.key not in fields and all(source.kind is SourceKind.KUBERNETES for source in sources):
         return Discovery(sources=sources, max_leaving=100)
     return fields.into(Discovery, sources=sources)
@@ -224,14 +224,14 @@ def _with_ports(sources: tuple[Source, ...], protocol: Protocol | None, template
 
 
 def _without_effect(fields: Fields, protocol: Protocol, members: Sequence[Member]) -> dict[str, bool]:
-    """Report the switches that cannot apply to this service; return overrides that turn them off."""
+    """Report the flags that cannot apply to this service, and return overrides that disable them."""
     off = {}
     if HA_SUSPEND.key in fields and any(member.mark for member in members):
         message = "ha_suspend has no effect for a firewall mark, which has no address: ignored, as in keepalived"
         fields.report(Severity.WARNING, HA_SUSPEND.key, message, "remove the line")
         off["ha_suspend"] = False
     if ONE_PACKET.key in fields and protocol is not Protocol.UDP and not all(member.mark for member in members):
-        fields.report(Severity.WARNING, ONE_PACKET.key, "ops is for UDP alone: ignored", "remove the line")
+        fields.report(Severity.WARNING, ONE_PACKET.key, "ops applies only to UDP: ignored", "remove the line")
         off["one_packet"] = False
     return off
 
@@ -248,7 +248,7 @@ def _local_addresses(fields: Fields, local_groups: Mapping[str, Group]) -> tuple
         return ()
     if name not in local_groups:
         message = f"local_address_group '{name}' does not exist: the node's own address is used"
-        fields.report(Severity.ERROR, LOCAL_GROUP.key, message, "declare it in a block of its own")
+        fields.report(Severity.ERROR, LOCAL_GROUP.key, message, "declare it in a local_address_group block")
         return ()
     return tuple(member.endpoint.address for member in local_groups[name].members)
 
@@ -257,12 +257,12 @@ def _protocol(fields: Fields) -> Protocol:
     name = fields.given(PROTOCOL)
     if "mark" in fields:
         if name is not None:
-            message = "a firewall mark's service takes every protocol: 'protocol' is ignored"
+            message = "a firewall-mark service matches every protocol: 'protocol' is ignored"
             fields.report(Severity.WARNING, PROTOCOL.key, message, "remove the line")
         return Protocol.TCP
     if name is None:
         name = fields.effective(PROTOCOL)
-        message = f"'protocol' is not given: {name} is used, as keepalived does"
+        message = f"'protocol' is not set: {name} is used, as in keepalived"
         fields.report(Severity.WARNING, "", message, "write protocol TCP or protocol UDP")
     return Protocol(name)
 
@@ -276,7 +276,7 @@ def _quorum(fields: Fields, servers: tuple[RealServer, ...]) -> tuple[int, int]:
     reachable = max(total, 1)
     quorum = fields.effective(QUORUM)
     if servers and quorum > reachable:
-        message = f"quorum {quorum} is above the total weight {total}: {reachable} is used"
+        message = f"quorum {quorum} exceeds the total weight {total}: {reachable} is used"
         fields.report(Severity.WARNING, QUORUM.key, message, "lower the quorum or raise the weights")
         quorum = reachable
     hysteresis = fields.effective(HYSTERESIS)
@@ -285,45 +285,44 @@ def _quorum(fields: Fields, servers: tuple[RealServer, ...]) -> tuple[int, int]:
         hysteresis = quorum - 1
     needed = quorum + hysteresis  # the weight at which the service comes up
     if servers and needed > reachable:
-        message = f"quorum {quorum} with hysteresis {hysteresis} is gained at weight {needed}; all servers have {total}"
-        fields.report(Severity.WARNING, HYSTERESIS.key, message, "lower one of the two: this quorum is never gained")
+        message = f"quorum {quorum} with hysteresis {hysteresis} requires weight {needed}, but the total weight is {total}"
+        fields.report(
+            Severity.WARNING, HYSTERESIS.key, message, "lower the quorum or the hysteresis; otherwise the quorum is never reached"
+        )
     return quorum, hysteresis
 
 
-# The *members* of a virtual server: the addresses and firewall marks by which packets reach it.
+# The members of a virtual server are the addresses and firewall marks that select its packets: one address and port, one mark
+# (``fwmark 7``), or all entries of a ``virtual_server_group`` (``group web``).
 #
-#     virtual_server 192.0.2.80 80 { … }     one address and port
-#     virtual_server fwmark 7 { … }          one firewall mark
-#     virtual_server group web { … }         all addresses and marks of a ``virtual_server_group``
-#
-# Most of this module is about IP versions. IPVS has a separate service for each version of a mark, so a mark needs one, although a
-# file rarely names it. And a group may have both versions only if its servers can be reached from both.
+# IPVS has a separate service for each IP version of a mark, so a mark needs a version, although files rarely specify it. A group
+# may mix versions only if its servers are reachable from both.
 
 
 def members_of(fields: Fields, groups: Mapping[str, Group]) -> tuple[Member, ...]:
-    """Return the members of a ``virtual_server`` block; none, after a finding, if its group is missing or empty."""
+    """Return the members of a ``virtual_server`` block. If its group is missing or empty, report that and return none."""
     if "endpoint" in fields:
         return (Member(endpoint_of(fields)),)
     if "mark" in fields:
         return (_mark(int(fields["mark"]), ipv6=_marks_are_ipv6(fields)),)
     group = groups.get(fields["group"])
     if group is None or not group.members:
-        message = f"virtual_server_group '{fields['group']}' does not exist or lists nothing: the virtual server is left out"
-        fields.report(Severity.ERROR, "", message, "declare it in a block of its own")
+        message = f"virtual_server_group '{fields['group']}' does not exist or is empty: the virtual server is ignored"
+        fields.report(Severity.ERROR, "", message, "declare it in a virtual_server_group block with at least one entry")
         return ()
     return _group_members(fields, group)
 
 
 def _group_members(fields: Fields, group: Group) -> tuple[Member, ...]:
-    # The first member with an IP version decides that of the marks without one, and which members stay if they cannot mix.
+    # The first member with an IP version sets that of unversioned marks, and the version that is kept if mixing is impossible.
     first = next((member for member in group.members if not member.any_version), None)
     ipv6 = ":" in first.endpoint.address if first else _marks_are_ipv6(fields)
     members = tuple(dict.fromkeys(_mark(member.mark, ipv6=ipv6) if member.any_version else member for member in group.members))
     fitting = tuple(member for member in members if (":" in member.endpoint.address) == ipv6)
     if len(fitting) == len(members) or _all_may_mix(fields):
         return members
-    message = f"group '{group.name}' mixes IP versions: only IPv{6 if ipv6 else 4} is used, as of its first member"
-    fields.report(Severity.ERROR, "", message, f"make a group for each; {MIXING}")
+    message = f"group '{group.name}' mixes IP versions: only IPv{6 if ipv6 else 4}, the version of its first member, is used"
+    fields.report(Severity.ERROR, "", message, f"use one group per IP version; {MIXING}")
     return fitting
 
 
@@ -332,7 +331,7 @@ def _mark(number: int, *, ipv6: bool) -> Member:
 
 
 def _marks_are_ipv6(fields: Fields) -> bool:
-    """Whether the marks of a service are IPv6: ``ip_family`` says so, or else the addresses of the servers.
+    """Whether the marks of a service are IPv6: set by ``ip_family``, or else by the servers' addresses.
 
     As in keepalived, the first server without a tunnel decides. If all have one, the mark is IPv6 only if all of them are.
     """
@@ -346,7 +345,7 @@ def _marks_are_ipv6(fields: Fields) -> bool:
 
 
 def _all_may_mix(fields: Fields) -> bool:
-    """Whether every server of a service, and its sorry server, may have another IP version than its clients."""
+    """Whether every real server and the sorry server may have a different IP version than the clients."""
     methods = {forwarding for _, forwarding in _destinations(fields)} or {fields.effective(KIND).forwarding}
     return all(may_mix(fields, method) for method in methods)
 
@@ -361,14 +360,14 @@ def _destinations(fields: Fields) -> Iterator[tuple[str, Forwarding]]:
 
 
 def keys_of(members: Sequence[Member], protocol: Protocol) -> tuple[ServiceKey, ...]:
-    """Return the keys in the data plane. A mark has no protocol: its key always says TCP, so that equal marks compare equal."""
+    """Return the data plane keys. A mark has no protocol, so its key always has TCP and equal marks compare equal."""
     return tuple(ServiceKey(Protocol.TCP if member.mark else protocol, member.endpoint, member.mark) for member in members)
 
 
-# The two places where the order of the lines in a ``virtual_server`` block matters.
+# Line order in a ``virtual_server`` block matters in two cases.
 #
-# Elsewhere a server inherits a setting wherever it stands in the service. But keepalived gives a server the ``lb_kind`` that it has
-# read so far, and so does Relevo:
+# A server normally inherits a setting from anywhere in the service. However, keepalived gives a server the most recent ``lb_kind``
+# above it, and so does Relevo:
 #
 # ::
 #
@@ -380,14 +379,14 @@ def keys_of(members: Sequence[Member], protocol: Protocol) -> tuple[ServiceKey, 
 #         real_server 10.0.0.2 80 { }      # DR
 #     }
 #
-# keepalived's ``SMTP_CHECK`` also misses a ``connect_timeout`` that is written below it. Relevo's inherits it, and a note says so.
+# keepalived's ``SMTP_CHECK`` also ignores a ``connect_timeout`` below it. Relevo applies that timeout and reports a note.
 
 
 _TIMEOUT: Final = "connect_timeout"
 
 
 def follow_the_order(service: Fields) -> None:
-    """Set the method of the servers that stand between two ``lb_kind`` lines, and note late time limits of ``SMTP_CHECK``."""
+    """Set the method of the servers between two ``lb_kind`` lines, and report a ``connect_timeout`` below an ``SMTP_CHECK``."""
     servers: list[Fields] = service.given(REAL_SERVERS, [])
     if KIND.key in service:
         _hand_down_methods(service, servers)
@@ -403,12 +402,12 @@ def _hand_down_methods(service: Fields, servers: list[Fields]) -> None:
     for line in _lines_above(service, KIND.key):
         if line.keyword in (KIND.name, METHOD.name):
             with contextlib.suppress(Rejected):
-                method = KIND.argument.read(Cursor(line, Findings()))  # its findings were made when it was first read
+                method = KIND.argument.read(Cursor(line, Findings()))  # the first parse already reported errors
         elif method is not None and line is service.origin.get(SORRY_SERVER.key):
             service.setdefault(SORRY_METHOD.key, method)
         elif method is not None:
             methods[line] = method
-    if not methods:  # as in most files, which may have ten thousand servers
+    if not methods:  # the common case; there may be ten thousand servers
         return
     for server in servers:
         if server.cursor.statement in methods:
@@ -421,11 +420,11 @@ def _note_late_timeouts(service: Fields, server: Fields) -> None:
             continue
         giver, heir = (server, check) if _TIMEOUT in server else (service, server)
         if heir.cursor.statement in _lines_above(giver, _TIMEOUT):
-            message = "SMTP_CHECK has the connect_timeout that is written below it; keepalived's does not"
-            check.report(Severity.NOTE, "", message, "write connect_timeout into the check")
+            message = "this SMTP_CHECK inherits the connect_timeout that is set below it; in keepalived it does not"
+            check.report(Severity.NOTE, "", message, "set connect_timeout inside the check")
 
 
 def _lines_above(fields: Fields, key: str) -> list[Statement]:
-    """Return the lines of a block above the one that has set ``key``."""
+    """Return the lines of a block above the line that set ``key``."""
     lines = fields.cursor.statement.block or []
     return lines[: lines.index(fields.origin[key])]

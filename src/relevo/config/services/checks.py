@@ -1,7 +1,7 @@
-"""Health checks: the keywords that all kinds share, the register of kinds, and ``checks``, which builds those of a server.
+"""Health checks: the keywords that all types share, the registry of types, and ``checks``, which builds a server's checks.
 
-Each kind has a file in ``checkers``. It declares its block, with ``CONNECTION`` if it goes over the network and with ``timing``
-if it runs by a clock, and registers the function that makes the model's check::
+Each type has a module in ``checkers``. The module declares its block, with ``CONNECTION`` if the check uses the network and with
+``timing`` if it runs periodically, and registers the function that builds the model's check::
 
     TCP_CHECK {
         connect_port 8080
@@ -30,30 +30,43 @@ from relevo.model.checks import NEVER, CheckTiming
 from relevo.model.discovery import ANY
 
 CHECKS: Final = "checks"
-"""Key of all checks in a server's block, whatever their kinds: they keep the order of the file."""
+"""The key under which a server's block stores its checks of all types, in file order."""
 LONGEST_DELAY_S: Final = 31 * 86_400.0
-"""Longest interval or delay of a check."""
+"""Maximum interval or delay of a check."""
 SHORTEST_S: Final = 0.001
-"""Shortest time limit or interval of a check: keepalived accepts a microsecond, which no check can keep."""
+"""Minimum timeout or interval of a check. keepalived accepts one microsecond, which no check can meet."""
 
-# ``virtual_server`` and ``real_server`` have rows with these too.
+# ``virtual_server`` and ``real_server`` also use these arguments.
 DELAY: Final = seconds(0.0, LONGEST_DELAY_S, "a delay")
 DELAY_LOOP: Final = seconds(SHORTEST_S, LONGEST_DELAY_S, "an interval")
-CONNECT_TIMEOUT: Final = seconds(SHORTEST_S, FOREVER_S, "a time limit")
+CONNECT_TIMEOUT: Final = seconds(SHORTEST_S, FOREVER_S, "a timeout")
 
 CONNECT_IP: Final = Keyword(
-    "connect_ip", address_with_zone("an address to connect to"), "address checked", default_text="the server's"
+    "connect_ip",
+    address_with_zone("an address to connect to"),
+    "address that the health check connects to",
+    default_text="the real server's address",
 )
-CONNECT_PORT: Final = Keyword("connect_port", integer(1, 65535, "a port number"), "port checked", default_text="the server's")
-BINDTO: Final = Keyword("bindto", address_with_zone("a source address"), "source address of the check", default_text="any")
+CONNECT_PORT: Final = Keyword(
+    "connect_port",
+    integer(1, 65535, "a port number"),
+    "port that the health check connects to",
+    default_text="the real server's port",
+)
+BINDTO: Final = Keyword("bindto", address_with_zone("a source address"), "source address of the health check", default_text="any")
 BIND_PORT: Final = Keyword(
-    "bind_port", integer(1, 65535, "a port number"), "source port of the check, with `bindto`", default_text="any"
+    "bind_port", integer(1, 65535, "a port number"), "source port of the health check; requires `bindto`", default_text="any"
 )
-LOG_ALL: Final = Keyword("log_all_failures", boolean(), "log each failure", inherits=("global_defs.checker_log_all_failures",))
+LOG_ALL: Final = Keyword(
+    "log_all_failures",
+    boolean(),
+    "log every failure of this check, not only the first and the last of consecutive failures",
+    inherits=("global_defs.checker_log_all_failures",),
+)
 
 
 def from_server(name: str) -> tuple[str, ...]:
-    """Return where a checker's setting comes from: its real server, then the virtual server."""
+    """Return the keywords from which a check inherits a setting: the real server's, then the virtual server's."""
     return (f"real_server.{name}", f"virtual_server.{name}")
 
 
@@ -63,115 +76,115 @@ CONNECTION: Final[tuple[Keyword[Any], ...]] = (
     BINDTO,
     BIND_PORT,
     Keyword(
-        "connect_timeout", CONNECT_TIMEOUT, "time limit of the connection",
+        "connect_timeout", CONNECT_TIMEOUT, "time after which a health check without a response fails",
         target="connect_timeout_s", inherits=from_server("connect_timeout"),
     ),
-    Keyword("bind_if", interface(), "interface of the check", target="device", default_text="the route decides"),
-    Keyword("fwmark", integer(1, MAX_UINT, "a mark"), "mark of the check's packets", default_text="none"),
+    Keyword("bind_if", interface(), "interface through which the health check is sent", target="device", default_text="chosen by the routing table"),
+    Keyword("fwmark", integer(1, MAX_UINT, "a mark"), "firewall mark to set on the health check's packets", default_text="none"),
 )  # fmt: skip
 WARMUP: Final = Keyword(
     "warmup",
     DELAY,
-    "longest random delay of the first check",
+    "maximum random delay before the first health check",
     target="warmup_s",
     inherits=from_server("warmup"),
-    default_text="that of `delay_loop`",
+    default_text="the value of `delay_loop`",
 )
 
 
 def timing(*, retry: int = 1, delay_before_retry_s: float | None = 1.0) -> tuple[Keyword[Any], ...]:
-    """Return the rows of when a check runs, for a kind of checker with these retries; a delay of ``None`` is ``delay_loop``."""
+    """Return the timing keywords with a check type's retry defaults. A delay of ``None`` means ``delay_loop``."""
     return (
-        Keyword("retry", integer(0, MAX_UINT, "a count"), "failures tolerated before leaving service", inherits=from_server("retry"), default=retry),
+        Keyword("retry", integer(0, MAX_UINT, "a count"), "number of retries after a failed health check before the server is taken out of service", inherits=from_server("retry"), default=retry),
         Keyword(
-            "delay_before_retry", DELAY, "wait before a retry",
+            "delay_before_retry", DELAY, "delay between a failed health check and its retry",
             target="delay_before_retry_s", inherits=from_server("delay_before_retry"), default=delay_before_retry_s,
-            default_text="" if delay_before_retry_s is not None else "that of `delay_loop`",
+            default_text="" if delay_before_retry_s is not None else "the value of `delay_loop`",
         ),
         WARMUP,
-        Keyword("delay_loop", DELAY_LOOP, "interval of the checks", target="delay_loop_s", inherits=from_server("delay_loop")),
-        Keyword("alpha", boolean(), "out of service until the check succeeds", inherits=from_server("alpha")),
+        Keyword("delay_loop", DELAY_LOOP, "interval between health checks", target="delay_loop_s", inherits=from_server("delay_loop")),
+        Keyword("alpha", boolean(), "keep the real server out of service at startup until this check has passed", inherits=from_server("alpha")),
         LOG_ALL,
     )  # fmt: skip
 
 
 class Common(msgspec.Struct, frozen=True):
-    """Settings of every check, after those of its servers are applied."""
+    """The settings that every check has, including inherited ones."""
 
     timing: CheckTiming
     connect: Endpoint
     bind: Endpoint | None
     declared: Endpoint
-    """The server's address as the file has it: a kind with several connections needs it for each."""
+    """The server's address as configured. A check type with several connections needs it for each of them."""
     without_port: int
     """The port to connect to if the server has none."""
 
 
 def connect_to(fields: Fields, name: str, declared: Endpoint, inherited_port: int) -> Endpoint:
-    """Return what a check connects to; one without any port is reported."""
+    """Return the endpoint that a check connects to, and report a missing port."""
     port = fields.given(CONNECT_PORT) or declared.port
-    if not port and name != "PING_CHECK" and declared.address != ANY.address:  # a discovered server's is not known yet
+    if not port and name != "PING_CHECK" and declared.address != ANY.address:  # discovery supplies the port later
         port = inherited_port
         if port:
-            message = f"{name} goes to port {port}, that of the service; keepalived's goes to port 0 and always fails"
-            fields.report(Severity.NOTE, "", message, "write the port behind the real server's address")
+            message = f"{name} has no port: the service's port {port} is used, whereas keepalived uses port 0 and always fails"
+            fields.report(Severity.NOTE, "", message, "add the port after the real server's address")
         else:
             message = f"{name} has no port to connect to: it can never pass"
-            fields.report(Severity.WARNING, "", message, "write connect_port")
+            fields.report(Severity.WARNING, "", message, "add connect_port")
     address = fields.given(CONNECT_IP, declared.address)
     return declared if address == declared.address and port == declared.port else Endpoint(address, port)
 
 
 def bind_to(fields: Fields, connect: Endpoint) -> Endpoint | None:
-    """Return what a check is bound to, ``None`` for what the kernel chooses."""
+    """Return the source endpoint of a check, or ``None`` to let the kernel choose."""
     address = fields.given(BINDTO)
     if address is None:
         if BIND_PORT.key in fields:
-            message = "bind_port without bindto: ignored, as in keepalived"
-            fields.report(Severity.WARNING, BIND_PORT.key, message, "add bindto; 0.0.0.0 or :: is any address")
+            message = "bind_port requires bindto: ignored, as in keepalived"
+            fields.report(Severity.WARNING, BIND_PORT.key, message, "add bindto; 0.0.0.0 or :: means any address")
         return None
     if connect.address != ANY.address and (":" in address) != (":" in connect.address):
-        message = f"bindto {address} is of another IP version than {connect.address}: ignored"
-        fields.report(Severity.ERROR, BINDTO.key, message, "name an address of that version")
+        message = f"bindto {address} and the checked address {connect.address} have different IP versions: ignored"
+        fields.report(Severity.ERROR, BINDTO.key, message, "use a source address of the same IP version")
         return None
     return Endpoint(address, fields.given(BIND_PORT, 0))
 
 
 class Kind(msgspec.Struct, frozen=True):
-    """A kind of checker."""
+    """A health check type."""
 
     name: str
     """Its keyword."""
     help: str
     block: Block
     build: Callable[[Fields, Common], Check | list[Check] | None]
-    """Makes checks of a block; ``None`` leaves the block out, after a finding."""
+    """Builds the checks of a block. It returns ``None`` for a block that it has reported as unusable."""
     over_network: bool = True
-    """Whether it has something to connect to."""
+    """Whether the check connects to an endpoint."""
     since: str = ""
     alike: bool = False
-    """Whether checks with the same settings differ in nothing but where they connect to, so that one is a copy of another."""
+    """Whether checks with the same settings differ only in their endpoint, so that they can be built by copying."""
 
 
 KINDS: Final[dict[str, Kind]] = {}
-"""Keyword → kind, in the order of registration."""
+"""The check types by keyword, in registration order."""
 
 
 def register(kind: Kind) -> None:
-    """Register a kind of checker."""
+    """Register a health check type."""
     KINDS[kind.name] = kind
 
 
 # -- the checks of a server -------------------------------------------------------------------------------------------
 
 _OWN_ENDS: Final = frozenset((CONNECT_IP.key, BINDTO.key, BIND_PORT.key))
-"""The settings with which a check is no copy: it does not go to its server, or may have a finding."""
+"""Settings that prevent copying a check: they change its target, or may cause a diagnostic."""
 
 
 def checks(server: Fields, declared: Endpoint, inherited_port: int) -> tuple[Check, ...]:
     """Return the checks of a real server.
 
-    They go to the port that the server declares, even with DR and TUN. A server without a port is checked at ``inherited_port``.
+    They use the server's configured port, even with DR and TUN. A server without a port is checked at ``inherited_port``.
     """
     blocks = server.get(CHECKS)
     if not blocks:
@@ -191,7 +204,7 @@ def checks(server: Fields, declared: Endpoint, inherited_port: int) -> tuple[Che
 
 def _check(fields: Fields, declared: Endpoint, inherited_port: int) -> Check | list[Check] | None:
     kind = KINDS[fields.block.name]
-    # Below the same blocks, checks with the same settings differ only in their server: copy the first one.
+    # Within the same outer blocks, checks with the same settings differ only in their server, so the first one is copied.
     cache = fields.above.checks
     settings = (kind.name, *fields.items()) if kind.alike and declared.port else None
     original: Check | None = cache.get(settings)
@@ -202,7 +215,7 @@ def _check(fields: Fields, declared: Endpoint, inherited_port: int) -> Check | l
         connect = connect_to(fields, kind.name, declared, inherited_port)
         bind = bind_to(fields, connect)
     if fields.get(LOG_ALL.key) is False and fields.above.value(LOG_ALL.sources, False):
-        message = "log_all_failures off counts here; with checker_log_all_failures keepalived logs them all the same"
+        message = "Relevo honours log_all_failures off; keepalived still logs every failure if checker_log_all_failures is set"
         fields.report(Severity.NOTE, LOG_ALL.key, message)
     schedule = fields.shared(CheckTiming, _timing) if CheckTiming in fields.block.models else NEVER
     check = kind.build(fields, Common(schedule, connect, bind, declared, inherited_port))

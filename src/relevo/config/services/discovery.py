@@ -1,4 +1,4 @@
-"""``discover``: where a virtual server learns of its real servers. keepalived has nothing of it.
+"""``discover``: the sources from which a virtual server gets its real servers. keepalived has no equivalent.
 
 ::
 
@@ -6,8 +6,8 @@
     discover consul http://127.0.0.1:8500 shop every 5 token file:/etc/relevo/consul.token
     max_leaving 30%
 
-Several sources add up. A token is read from a file of its own: the configuration may be readable by all users, and a
-dump shows it.
+The servers of several sources are combined. A token is read from a separate file, because the configuration may be world-readable
+and appears in dumps.
 """
 
 from __future__ import annotations
@@ -23,21 +23,23 @@ from relevo.model.discovery import Source, SourceKind
 
 DNS_PORT: Final = 53
 FASTEST_S, SLOWEST_S = 0.1, 86_400.0
-"""How often a source may be asked."""
+"""Minimum and maximum polling interval of a source."""
 _NAMED: Final = {
-    SourceKind.CONSUL: "the name of a service",
-    SourceKind.ETCD: "the beginning of its keys",
+    SourceKind.CONSUL: "a service name",
+    SourceKind.ETCD: "a key prefix",
     SourceKind.KUBERNETES: "NAMESPACE/SERVICE[:PORT]",
 }
-"""Sources that have servers of many services, and what tells these apart."""
+"""Sources that hold many services, each with a description of the argument that selects one."""
 _URLS: Final = frozenset((SourceKind.HTTP, *_NAMED))
 
 
 def _url(cursor: Cursor, word: str) -> str:
     if not is_url(word):
-        raise cursor.reject(f"'{word}' is not a URL", "write http://ADDRESS:PORT or https://…")
+        raise cursor.reject(f"invalid URL '{word}'", "write http://ADDRESS:PORT or https://…")
     if "@" in word.split("/")[2]:  # between "//" and the path
-        raise cursor.reject("a URL with a user or a password would be seen in dumps", "write token file:/full/path")
+        raise cursor.reject(
+            "the URL must not contain a user or password, which would appear in dumps", "write token file:/full/path"
+        )
     return word
 
 
@@ -46,16 +48,20 @@ def _source(cursor: Cursor) -> tuple[Source, ...]:
     if kind is SourceKind.COMMAND:
         argv = cursor.command()
         if not argv or not argv[0].startswith("/"):
-            raise cursor.reject("a command begins with the full path of a program", 'write "/usr/local/bin/servers web"')
+            raise cursor.reject(
+                "the command must start with the absolute path of a program", 'write "/usr/local/bin/servers web"'
+            )
         return (Source(kind=kind, at=argv[0], command=Script(tuple(argv)), **_options(cursor)),)
-    at = cursor.word("what to ask")
+    at = cursor.word("a name, path or URL")
     if kind in _URLS:
         at = _url(cursor, at)
     elif kind is SourceKind.FILE and not at.startswith("/"):
-        raise cursor.reject(f"'{at}' is no full path", "begin it with /")
+        raise cursor.reject(f"'{at}' is not an absolute path", "start the path with /")
     name = cursor.word(_NAMED[kind]) if kind in _NAMED else ""
     if kind is SourceKind.KUBERNETES and (name.count("/") != 1 or name.startswith("/") or name.endswith("/")):
-        raise cursor.reject(f"'{name}' is not NAMESPACE/SERVICE[:PORT]", "such as default/web or default/web:http")
+        raise cursor.reject(
+            f"invalid service '{name}': expected NAMESPACE/SERVICE[:PORT]", "write default/web or default/web:http"
+        )
     return (Source(kind=kind, at=at, name=name, **_options(cursor)),)
 
 
@@ -70,7 +76,7 @@ def _options(cursor: Cursor) -> dict[str, Any]:
                 path = cursor.value_of(option, "file:PATH")
                 if not path.startswith("file:/"):
                     hint = "write token file:/full/path"
-                    raise cursor.reject("the token is read from a file, not from the configuration", hint)
+                    raise cursor.reject("the token must be read from a file, not written in the configuration", hint)
                 options["token_file"] = path.removeprefix("file:")
             case "server":
                 address = cursor.as_address(cursor.value_of(option, "an address"), "the address of a name server", zone=True)
@@ -78,7 +84,7 @@ def _options(cursor: Cursor) -> dict[str, Any]:
             case "ca":
                 options["authority"] = cursor.value_of(option, "a file")
             case _:
-                raise cursor.reject(f"'{option}' is not an option of a source", "one of: every token ca server")
+                raise cursor.reject(f"unknown discover option '{option}'", "one of: every token ca server")
     return options
 
 
@@ -86,10 +92,13 @@ DISCOVER: Final = Keyword(
     "discover",
     Argument(
         _source,
-        "dns NAME | file PATH | command COMMAND | http URL | consul URL NAME | etcd URL PREFIX | kubernetes URL NAMESPACE/SERVICE[:PORT] [every N] [token file:PATH] [ca FILE] [server ADDRESS [PORT]]",
+        "dns NAME | file PATH | command COMMAND | http URL | consul URL NAME | etcd URL PREFIX | kubernetes URL "
+        "NAMESPACE/SERVICE[:PORT] [every N] [token file:PATH] [ca FILE] [server ADDRESS [PORT]]",
     ),
-    "where to learn of real servers; `real_server *` says how they are",
+    "service discovery source that supplies real servers; `real_server *` holds their settings; `every`: polling "
+    "interval in seconds; `token`: file with an access token; `ca`: CA certificates for HTTPS; `server`: DNS server to "
+    "query",
     again=Again.JOIN,
-    default_text="nowhere",
+    default_text="none",
     since=OURS,
 )

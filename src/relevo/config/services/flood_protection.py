@@ -1,13 +1,13 @@
-"""What protects a service from floods, on the ``ebpf`` plane. keepalived has nothing of it.
+"""SYN flood protection and per-source limits, on the ``ebpf`` data plane. keepalived has no equivalent.
 
 ::
 
-    syn_challenge above 10000        # unknown clients prove their address while so many SYNs a second come
-    src_conn_rate 50 burst 500       # new connections a second of one source
-    src_conn_cur 2000                # open ones
-    src_ipmask 24 56                 # a source is a /24, or a /56 of IPv6
+    syn_challenge above 10000        # challenge unverified clients above this many SYNs per second
+    src_conn_rate 50 burst 500       # new connections per second from one source
+    src_conn_cur 2000                # open connections of one source
+    src_ipmask 24 56                 # a source is an IPv4 /24 or an IPv6 /56
 
-The words of the limits are those of HAProxy.
+The names of the limits are taken from HAProxy.
 """
 
 from __future__ import annotations
@@ -25,34 +25,34 @@ from relevo.config.text.diagnostics import Severity
 from relevo.model import Protocol, Shield
 
 OFFICE_CONNECTIONS: Final = 6000
-"""A limit without a number admits an office behind one address: a thousand browsers that open six connections each at once."""
+"""The default limit admits an office behind one address: a thousand browsers that each open six connections at once."""
 OFFICE_RATE: Final = 200
-"""The new connections a second that such an office may sustain."""
+"""The default rate: the new connections per second that such an office may sustain."""
 MAX_CONN_RATE: Final = 1_000_000
 DEFAULT_PREFIXES: Final = (Shield().src_prefix_v4, Shield().src_prefix_v6)
-"""Lengths of the prefixes that are one source, where the file names none."""
+"""The default prefix lengths that define one source."""
 
 
 class ConnectionRate(msgspec.Struct, frozen=True):
-    """New connections a second, and how many at once."""
+    """A rate of new connections per second, and the burst size."""
 
     rate: int = OFFICE_RATE
     burst: int = OFFICE_CONNECTIONS
 
 
 def _syn_proof(cursor: Cursor) -> int | None:
-    word = cursor.choice(("on", "off", "above"), "when clients prove their address") if cursor.more() else "on"
+    word = cursor.choice(("on", "off", "above"), "a SYN challenge mode") if cursor.more() else "on"
     if word == "above":
-        return cursor.integer(1, MAX_UINT, "a number of SYNs a second", lenient=False)
+        return cursor.integer(1, MAX_UINT, "a number of SYNs per second", lenient=False)
     return 0 if word == "on" else None
 
 
 def _conn_rate(cursor: Cursor) -> ConnectionRate:
     if not cursor.more():
         return ConnectionRate()
-    rate = burst = cursor.integer(1, MAX_CONN_RATE, "a number of connections a second", lenient=False)
+    rate = burst = cursor.integer(1, MAX_CONN_RATE, "a number of connections per second", lenient=False)
     if cursor.more():
-        cursor.choice(("burst",), "what follows a rate")
+        cursor.choice(("burst",), "a rate option")
         burst = cursor.integer(1, MAX_CONN_RATE, "a number of connections", lenient=False)
     return ConnectionRate(rate, burst)
 
@@ -62,9 +62,9 @@ def _conn_cur(cursor: Cursor) -> int:
 
 
 def _ipmask(cursor: Cursor) -> tuple[int, int]:
-    v4 = cursor.integer(1, 32, "the length of a prefix", lenient=False)
-    # A host chooses the last 64 bits of its IPv6 address itself, and changes them at will.
-    v6 = cursor.integer(1, 64, "the length of a prefix", lenient=False) if cursor.more() else Shield().src_prefix_v6
+    v4 = cursor.integer(1, 32, "a prefix length", lenient=False)
+    # A host chooses the last 64 bits of its IPv6 address, and can change them at any time.
+    v6 = cursor.integer(1, 64, "a prefix length", lenient=False) if cursor.more() else Shield().src_prefix_v6
     return v4, v6
 
 
@@ -81,22 +81,23 @@ _OLD_NAME: Final = Keyword("syn_proof", SYN_PROOF.argument, "old name of syn_cha
 SRC_CONN_RATE: Final[Keyword[ConnectionRate]] = Keyword(
     "src_conn_rate",
     Argument(_conn_rate, "[N [burst N]]", "/s", f"1..{MAX_CONN_RATE}"),
-    "new connections a second that each source may open, and how many at once; without a value "
-    f"{OFFICE_RATE} burst {OFFICE_CONNECTIONS}, for an office behind one address",
-    default_text="any number",
+    "limit on new connections per second from each source (ebpf data plane); `burst`: connections allowed at once; without a value "
+    f"{OFFICE_RATE} burst {OFFICE_CONNECTIONS}, which suits an office behind one address",
+    default_text="no limit",
     since=OURS,
 )
 SRC_CONN_CUR: Final[Keyword[int]] = Keyword(
     "src_conn_cur",
     Argument(_conn_cur, "[N]", "", "1..2³²-1"),
-    f"open connections that each source may have; without a value {OFFICE_CONNECTIONS}, for an office behind one address",
-    default_text="any number",
+    f"limit on open connections of each source (ebpf data plane); without a value {OFFICE_CONNECTIONS}, which suits an "
+    "office behind one address",
+    default_text="no limit",
     since=OURS,
 )
 SRC_IPMASK: Final[Keyword[tuple[int, int]]] = Keyword(
     "src_ipmask",
     Argument(_ipmask, "N [N]", "bits", "1..32 1..64", written=lambda lengths: " ".join(map(str, lengths))),
-    "length of the prefix that is one source to these limits, for IPv4 and for IPv6",
+    "IPv4 and IPv6 prefix lengths that define one source for `src_conn_rate` and `src_conn_cur`",
     default=DEFAULT_PREFIXES,
     since=OURS,
 )
@@ -105,9 +106,9 @@ _KEYS: Final = frozenset(row.key for row in SHIELD_ROWS)
 
 
 def shield(fields: Fields, protocol: Protocol) -> Shield:
-    """Return what protects a service."""
+    """Return the flood protection settings of a service."""
     v4, v6 = fields.effective(SRC_IPMASK)
-    if _KEYS.isdisjoint(fields):  # so it is for nearly all of ten thousand services
+    if _KEYS.isdisjoint(fields):  # the common case; there may be ten thousand services
         return Shield(src_prefix_v4=v4, src_prefix_v6=v6)
     syn_proof, rate, open_ones = fields.effective(SYN_PROOF), fields.given(SRC_CONN_RATE), fields.effective(SRC_CONN_CUR)
     if syn_proof is not None and protocol is not Protocol.TCP:

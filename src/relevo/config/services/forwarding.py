@@ -1,11 +1,11 @@
-"""How packets reach a server: ``lb_kind`` of a service, ``lvs_method`` of a server.
+"""The forwarding method: ``lb_kind`` of a service, ``lvs_method`` of a server.
 
 ::
 
     lb_kind DR
     lb_kind TUN type gue port 6080 csum
 
-A mistake in the words behind ``TUN`` leaves a tunnel, as in keepalived: the servers expect one, and NAT would not reach them.
+As in keepalived, invalid options after ``TUN`` still select a tunnel: the servers expect one, and NAT would not reach them.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from relevo.model.services import DEFAULT_FORWARDING
 
 
 class Method(msgspec.Struct, frozen=True):
-    """How packets reach a server."""
+    """A forwarding method with its tunnel settings."""
 
     forwarding: Forwarding = DEFAULT_FORWARDING
     tunnel: Tunnel = Tunnel()
@@ -30,7 +30,7 @@ class Method(msgspec.Struct, frozen=True):
 
 def _method(cursor: Cursor) -> Method:
     if cursor.takes("FNAT"):
-        cursor.report(Severity.NOTE, "'FNAT', the word of DPVS, is FULLNAT here; keepalived ignores the line", "write FULLNAT")
+        cursor.report(Severity.NOTE, "'FNAT' (DPVS syntax) is treated as FULLNAT; keepalived ignores the line", "write FULLNAT")
         return Method(Forwarding.FULLNAT)
     forwarding = Forwarding(cursor.choice(tuple(Forwarding), "a forwarding method"))
     if forwarding is not Forwarding.TUN:
@@ -47,10 +47,10 @@ def _tunnel(cursor: Cursor) -> Tunnel:
     """Read ``[type ipip|gre|gue port N] [nocsum|csum|remcsum]``."""
     kind, port, checksum = TunnelKind.IPIP, 0, TunnelChecksum.NONE
     while cursor.more():
-        word = cursor.choice(("type", "port", *TunnelChecksum), "an option of a tunnel")
+        word = cursor.choice(("type", "port", *TunnelChecksum), "a tunnel option")
         if word == "type":
-            cursor.need(word, "a kind of tunnel")
-            kind = TunnelKind(cursor.choice(tuple(TunnelKind), "a kind of tunnel"))
+            cursor.need(word, "a tunnel type")
+            kind = TunnelKind(cursor.choice(tuple(TunnelKind), "a tunnel type"))
         elif word == "port":
             cursor.need(word, "a port number")
             port = cursor.integer(1, 65535, "a port number", lenient=False)
@@ -59,10 +59,10 @@ def _tunnel(cursor: Cursor) -> Tunnel:
     if kind is TunnelKind.GUE and not port:
         raise cursor.reject("a GUE tunnel needs a port", "write: TUN type gue port 6080", word=0)
     if kind is not TunnelKind.GUE and port:
-        cursor.warn(f"a tunnel of type {kind} has no port: ignored", "remove it")
+        cursor.warn(f"a tunnel of type {kind} has no port: the port is ignored", "remove the port option")
         port = 0
     if kind is TunnelKind.IPIP and checksum is not TunnelChecksum.NONE:
-        cursor.warn("a tunnel of type ipip has no checksum: ignored", "remove the word")
+        cursor.warn("a tunnel of type ipip has no checksum: the checksum option is ignored", "remove the option")
         checksum = TunnelChecksum.NONE
     return Tunnel(kind, port, checksum)
 

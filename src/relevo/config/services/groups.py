@@ -1,4 +1,4 @@
-"""``virtual_server_group`` and ``local_address_group``: lists of addresses under a name.
+"""``virtual_server_group`` and ``local_address_group``: named lists of addresses.
 
 ::
 
@@ -12,8 +12,8 @@
         10.0.0.192/28
     }
 
-All members of the first are served by one pool; FULLNAT takes the addresses of connections to servers from the second, as in
-DPVS.
+One pool serves all members of a ``virtual_server_group``. A ``local_address_group`` holds the source addresses that FULLNAT uses
+for connections to real servers, as in DPVS.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     from ipaddress import IPv4Address, IPv6Address
 
 MAX_MEMBERS: Final = 16_384
-"""Largest group: each address and port is a service of its own in the plane, and a /8 would fill it."""
+"""Maximum group size. Each address and port is a separate service in the data plane, which a /8 would fill."""
 MAX_MARK: Final = 0xFFFFFFFF
-"""Marks of packets have 32 bits."""
+"""Firewall marks have 32 bits."""
 PORT_RANGE: Final = re.compile(r"([0-9]{1,9})-([0-9]{1,9})")
 
 
@@ -49,7 +49,7 @@ class Member(msgspec.Struct, frozen=True):
     endpoint: Endpoint
     mark: int = 0
     any_version: bool = False
-    """Whether it is a mark that names no IP version, and so has that of each service that uses its group."""
+    """Whether this is a mark without an IP version, which takes the version of each service that uses the group."""
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -73,9 +73,9 @@ def addresses(cursor: Cursor) -> list[str]:
     first = ip_address(address)
     last = _end(cursor, first, last_text)
     if last < int(first):
-        raise cursor.reject(f"the range {word} ends before it begins", "write the lower address first")
+        raise cursor.reject(f"invalid range {word}: the end is below the start", "write the lower address first")
     if last == int(first):
-        cursor.warn(f"'{word}' is a single address; keepalived leaves the line out", f"write {first}")
+        cursor.warn(f"the range '{word}' contains a single address; keepalived ignores the line", f"write {first}")
     return _counted(cursor, word, first, last - int(first) + 1)
 
 
@@ -88,7 +88,7 @@ def _end(cursor: Cursor, first: IPv4Address | IPv6Address, text: str) -> int:
 
     last = ip_address(cursor.as_address(text, "the end of a range"))
     if last.version != first.version:
-        raise cursor.reject(f"{first} and {last} are of different IP versions", "write one family")
+        raise cursor.reject(f"{first} and {last} have different IP versions", "use one IP version")
     return int(last)
 
 
@@ -96,18 +96,18 @@ def _network(cursor: Cursor, word: str) -> list[str]:
     from ipaddress import ip_network
 
     try:
-        network = ip_network("" if "%" in word else word, strict=False)  # a zone, which Python takes, is no part of a key
+        network = ip_network("" if "%" in word else word, strict=False)  # Python accepts a zone, but a service key has none
     except ValueError:
-        raise cursor.reject(f"'{word}' is not a network", "write 192.0.2.0/28") from None
+        raise cursor.reject(f"invalid network '{word}'", "write 192.0.2.0/28") from None
     if not word.startswith(f"{network.network_address}/"):
-        message = f"'{word}' is taken for the network {network}; keepalived leaves the line out"
+        message = f"'{word}' is treated as the network {network}; keepalived ignores the line"
         cursor.warn(message, f"write {network}")
     return _counted(cursor, word, network.network_address, network.num_addresses)
 
 
 def _counted(cursor: Cursor, word: str, first: IPv4Address | IPv6Address, count: int) -> list[str]:
-    if count > MAX_MEMBERS:  # before any is made: a /64 would never end
-        raise cursor.reject(f"{word} is {count} addresses: at most {MAX_MEMBERS}", "use a firewall mark for so many")
+    if count > MAX_MEMBERS:  # check before expanding: a /64 would never finish
+        raise cursor.reject(f"{word} contains {count} addresses: the maximum is {MAX_MEMBERS}", "use a firewall mark instead")
     return [str(first + offset) for offset in range(count)]
 
 
@@ -124,24 +124,24 @@ def _service_members(line: Cursor) -> Iterator[Member]:
         return
     listed, ports = addresses(line), _ports(line)
     if (count := len(listed) * len(ports)) > MAX_MEMBERS:
-        message = f"the line has {count} members: at most {MAX_MEMBERS}"
-        raise line.reject(message, "use a firewall mark for so many, or leave the port out to serve all")
+        message = f"the line has {count} members: the maximum is {MAX_MEMBERS}"
+        raise line.reject(message, "use a firewall mark instead, or omit the port to serve all ports")
     if line.more():
-        line.warn(f"'{line.word()}' and what follows on this line is ignored", "write a line for each address and port")
+        line.warn(f"'{line.word()}' and the rest of the line are ignored", "write a line for each address and port")
     for address in listed:
         for port in ports:
             yield Member(Endpoint(address, port))
 
 
 def _ports(line: Cursor) -> Sequence[int]:
-    """Read ``PORT`` or ``PORT-LAST``; without either it is 0, which stands for every port."""
+    """Read ``PORT`` or ``PORT-LAST``. The default is 0, which means every port."""
     ends = PORT_RANGE.fullmatch(line.peek())
     if ends is None:
         return (line.port() if line.more() else 0,)
     word = line.word()
     first, last = map(int, ends.groups())
     if not 1 <= first <= last <= 65_535:
-        raise line.reject(f"{word} is not a range of ports", "write two ports from 1 to 65535, the lower one first")
+        raise line.reject(f"invalid port range {word}", "write two ports from 1 to 65535, the lower one first")
     return range(first, last + 1)
 
 
@@ -149,22 +149,26 @@ def _local_members(line: Cursor) -> Iterator[Member]:
     for address in addresses(line):
         yield Member(Endpoint(address))
     if line.more():
-        line.warn(f"interface '{line.word()}' is ignored: the address is used where the node has it", "remove the word")
+        line.warn(
+            f"interface '{line.word()}' is ignored: the address is used on whichever interface has it", "remove the interface"
+        )
 
 
 def _group(members: Callable[[Cursor], Iterator[Member]], cursor: Cursor) -> Located[Group]:
     name = str(cursor.word("a name"))
-    listed: dict[Member, None] = {}  # a set that keeps its order: the first member decides the IP version
+    listed: dict[Member, None] = {}  # an ordered set: the first member determines the IP version
     for line in entries(cursor):
-        with suppress(Rejected):  # that line is left out, with its finding, and the group stays
+        with suppress(Rejected):  # the line is reported and skipped; the group remains
             for member in members(line):
                 if member in listed:
-                    line.warn(f"{member.mark or member.endpoint} is listed twice: the second is left out", word=1)
+                    line.warn(f"duplicate member {member.mark or member.endpoint}: ignored", word=1)
                 listed[member] = None
     if len(listed) > MAX_MEMBERS:
-        raise cursor.reject(f"'{name}' has {len(listed)} members: at most {MAX_MEMBERS}", "use a firewall mark for so many")
+        raise cursor.reject(
+            f"group '{name}' has {len(listed)} members: the maximum is {MAX_MEMBERS}", "use a firewall mark instead"
+        )
     if not listed:
-        cursor.warn(f"'{name}' lists nothing", "list addresses", word=1)
+        cursor.warn(f"group '{name}' is empty", "add at least one address", word=1)
     return Located(Group(name, tuple(listed)), cursor.statement)
 
 
@@ -175,7 +179,7 @@ def named_groups(root: Fields, row: Keyword[Any]) -> dict[str, Group]:
     for group in declared:
         name = group.value.name
         if name in groups:
-            message = f"{row.name} '{name}' is there already: the first one counts"
+            message = f"duplicate {row.name} '{name}': ignored"
             root.findings.add(Severity.ERROR, group.at.place(1), message, "rename one of the two", row.name)
         groups.setdefault(name, group.value)
     return groups
@@ -184,8 +188,15 @@ def named_groups(root: Fields, row: Keyword[Any]) -> dict[str, Group]:
 _SERVICE_GROUP: Final = listing(partial(_group, _service_members), "NAME { ADDRESS[-LAST|/LENGTH] [PORT[-LAST]] | fwmark N … }")
 _LOCAL_GROUP: Final = listing(partial(_group, _local_members), "NAME { ADDRESS[-LAST|/LENGTH] … }")
 SERVICE_GROUPS: Final[Keyword[Any]] = Keyword(
-    "virtual_server_group", _SERVICE_GROUP, "addresses and firewall marks that one pool serves", again=Again.EACH
+    "virtual_server_group",
+    _SERVICE_GROUP,
+    "named list of addresses, ports and firewall marks that one `virtual_server group NAME` serves",
+    again=Again.EACH,
 )
 LOCAL_GROUPS: Final[Keyword[Any]] = Keyword(
-    "local_address_group", _LOCAL_GROUP, "source addresses for FULLNAT", again=Again.EACH, since=OURS
+    "local_address_group",
+    _LOCAL_GROUP,
+    "named list of source addresses for FULLNAT, selected with `laddr_group_name`",
+    again=Again.EACH,
+    since=OURS,
 )

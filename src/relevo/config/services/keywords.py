@@ -1,9 +1,9 @@
-"""``virtual_server`` and ``real_server``: the words of load balancing.
+"""The keywords of ``virtual_server`` and ``real_server``.
 
-Each block is a table of ``Keyword`` rows. Larger topics have modules beside this one: ``forwarding``, ``persistence``, ``shield``,
-``groups``, ``discovery``, and ``checkers`` for the kinds of checks. ``assembly`` and ``servers`` build the model from the values.
+Larger topics have their own modules: ``forwarding``, ``persistence``, ``flood_protection``, ``groups``, ``discovery``, and
+``checkers`` for the health check types. ``build_model`` and ``servers`` build the model from the values.
 
-A setting of checks may stand in ``virtual_server``, ``real_server`` or the check itself, and the nearest one counts.
+A health check setting may appear in ``virtual_server``, ``real_server`` or the check itself. The innermost one applies.
 """
 
 from __future__ import annotations
@@ -46,16 +46,19 @@ def _percent(cursor: Cursor) -> int:
     word = cursor.word("a percentage")
     number = word.removesuffix("%")
     if not (word.endswith("%") and is_decimal(number, 100) and int(number)):
-        raise cursor.reject(f"'{word}' is not a percentage from 1% to 100%", "write 50%")
+        raise cursor.reject(f"invalid percentage '{word}': expected 1% to 100%", "write 50%")
     return int(number)
 
 
+_METHODS: Final = (
+    "`NAT`: destination NAT; `DR`: direct routing (direct server return); `TUN`: IP tunnel; `FULLNAT`: source and destination NAT"
+)
 PROXY_PROTOCOL: Final = words_for({"v1": 1, "v2": 2, "off": 0}, "a PROXY protocol version", "VERSION")
 PERCENT: Final = Argument(_percent, "N%", "", "1%..100%", written="{}%".format)
 
 
 def _inherited(name: str, argument: Argument[Any], help_text: str, **more: Any) -> Keyword[Any]:
-    """Make a row of ``real_server`` whose value is that of its ``virtual_server`` where it is not given."""
+    """Declare a ``real_server`` keyword that inherits its default from ``virtual_server``."""
     return Keyword(name, argument, help_text, inherits=(f"virtual_server.{name}",), **more)
 
 
@@ -86,23 +89,31 @@ def endpoint_of(fields: Fields) -> Endpoint:
     return endpoint
 
 
-WEIGHT: Final[Keyword[int]] = _inherited("weight", integer(0, MAX_WEIGHT, "a weight"), "share of new connections; 0 takes none")
+WEIGHT: Final[Keyword[int]] = _inherited(
+    "weight",
+    integer(0, MAX_WEIGHT, "a weight"),
+    "relative share of new connections that the real server receives; 0: no new connections",
+)
 METHOD: Final[Keyword[Method]] = Keyword(
-    "lvs_method", METHOD_ARGUMENT, "how packets reach this server", inherits=("virtual_server.lb_kind",)
+    "lvs_method", METHOD_ARGUMENT, f"forwarding method for this real server; {_METHODS}", inherits=("virtual_server.lb_kind",)
 )
 UTHRESHOLD: Final = Keyword(
     "uthreshold",
     integer(0, MAX_UINT, "a threshold"),
-    "connections above which the server is skipped; 0: no limit",
+    "number of connections above which the real server receives no new ones; 0: no limit",
     target="upper_threshold",
 )
 LTHRESHOLD: Final = Keyword(
-    "lthreshold", integer(0, MAX_UINT, "a threshold"), "connections below which it is used again", target="lower_threshold"
+    "lthreshold",
+    integer(0, MAX_UINT, "a threshold"),
+    "number of connections below which a server that exceeded `uthreshold` receives new ones again; 0: three quarters "
+    "of `uthreshold`",
+    target="lower_threshold",
 )
 SLOW_START: Final = _inherited(
     "slow_start",
     DELAY,
-    "how long the weight of a server grows that comes into service",
+    "time over which the weight of this real server ramps up when it enters service",
     target="slow_start_s",
     default_text="off",
     since=OURS,
@@ -113,22 +124,23 @@ REAL_SERVER: Final = Block(
     (
         WEIGHT,
         METHOD,
-        _inherited("inhibit_on_failure", boolean(), "weight 0 rather than removal when a check fails"),
-        _inherited("virtualhost", host_name("a host name"), "Host header of HTTP checks"),
-        _inherited("alpha", boolean(), "out of service until a check succeeds"),
-        _inherited("retry", integer(1, MAX_UINT, "a count", lenient=False), "failures tolerated before leaving service", default_text="that of the checker"),
-        _inherited("delay_before_retry", DELAY, "wait before a retry", default_text="that of the checker"),
-        _inherited("warmup", DELAY, "longest random delay of the first check"),
-        _inherited("connect_timeout", CONNECT_TIMEOUT, "time limit of a check's connection"),
-        _inherited("delay_loop", DELAY_LOOP, "interval of the checks"),
-        _inherited("proxy_protocol", PROXY_PROTOCOL, "PROXY header sent to the server", since=OURS),
-        Keyword("smtp_alert", boolean(), "mail transitions", inherits=("global_defs.smtp_alert_checker", "global_defs.smtp_alert")),
+        _inherited("inhibit_on_failure", boolean(), "when a health check fails, set the server's weight to 0 instead of removing it, so that it keeps its "
+        "connections"),
+        _inherited("virtualhost", host_name("a host name"), "Host header of this server's HTTP_GET and SSL_GET checks"),
+        _inherited("alpha", boolean(), "keep the real server out of service at startup until its checks have passed"),
+        _inherited("retry", integer(1, MAX_UINT, "a count", lenient=False), "number of retries after a failed health check before the server is taken out of service", default_text="depends on the check type"),
+        _inherited("delay_before_retry", DELAY, "delay between a failed health check and its retry", default_text="depends on the check type"),
+        _inherited("warmup", DELAY, "maximum random delay before the first health check"),
+        _inherited("connect_timeout", CONNECT_TIMEOUT, "time after which a health check without a response fails"),
+        _inherited("delay_loop", DELAY_LOOP, "interval between health checks"),
+        _inherited("proxy_protocol", PROXY_PROTOCOL, "PROXY protocol header to send to this server (proxy data plane); `v1`: text; `v2`: binary; `off`: none", since=OURS),
+        Keyword("smtp_alert", boolean(), "send an email when the real server goes up or down", inherits=("global_defs.smtp_alert_checker", "global_defs.smtp_alert")),
         SLOW_START,
         UTHRESHOLD,
         LTHRESHOLD,
-        Keyword("notify_up", script(), "script run when the server comes up", again=Again.FIRST),
-        Keyword("notify_down", script(), "script run when the server goes down", again=Again.FIRST),
-        unneeded("snmp_name", text("a name"), "name in the SNMP MIB", "there is no SNMP agent"),
+        Keyword("notify_up", script(), "script to run when the real server comes up", again=Again.FIRST),
+        Keyword("notify_down", script(), "script to run when the real server goes down", again=Again.FIRST),
+        unneeded("snmp_name", text("a name"), "name in the SNMP MIB", "Relevo has no SNMP agent"),
         *(Keyword(kind.name, in_braces(kind.block), kind.help, sets=CHECKS, again=Again.EACH, since=kind.since) for kind in KINDS.values()),
     ),
     models=(RealServer,),
@@ -155,8 +167,33 @@ REAL_SERVER: Final = Block(
 #         }
 #     }
 
-SCHEDULERS: Final = ("rr", "wrr", "lc", "wlc", "lblc", "lblcr", "sh", "mh", "dh", "fo", "ovf", "sed", "nq", "twos")
-"""Those of IPVS, by the names of its modules."""
+_SCHEDULER_NAMES: Final = {
+    "rr": "round robin",
+    "wrr": "weighted round robin",
+    "lc": "least connections",
+    "wlc": "weighted least connections",
+    "lblc": "locality-based least connections",
+    "lblcr": "locality-based least connections with replication",
+    "sh": "source address hash",
+    "mh": "Maglev consistent hash of the source address",
+    "dh": "destination address hash",
+    "fo": "failover (always the available server with the highest weight)",
+    "ovf": "overflow (the highest weight first, until its connections exceed its weight)",
+    "sed": "shortest expected delay",
+    "nq": "never queue (an idle server, else as sed)",
+    "twos": "the less loaded of two random servers",
+}
+SCHEDULERS: Final = tuple(_SCHEDULER_NAMES)
+"""The IPVS schedulers, by the names of their kernel modules."""
+_SCHEDULER_FLAGS: Final = {
+    "sh-port": "with `lb_algo sh`, hash the client's port as well as its address",
+    "sh-fallback": "with `lb_algo sh`, choose another server if the hashed one is unavailable, instead of refusing the client",
+    "mh-port": "with `lb_algo mh`, hash the client's port as well as its address",
+    "mh-fallback": "with `lb_algo mh`, choose another server if the hashed one is unavailable, instead of refusing the client",
+    "flag-1": "first generic IPVS scheduler flag; in IPVS it means `sh-fallback` for sh and `mh-fallback` for mh",
+    "flag-2": "second generic IPVS scheduler flag; in IPVS it means `sh-port` for sh and `mh-port` for mh",
+    "flag-3": "third generic IPVS scheduler flag; no standard scheduler uses it",
+}
 
 
 def _service_head(cursor: Cursor, fields: Fields) -> None:
@@ -169,20 +206,20 @@ def _service_head(cursor: Cursor, fields: Fields) -> None:
     else:
         fields["endpoint"] = cursor.endpoint("a virtual server's address")
         if PORT_RANGE.fullmatch(written := cursor.statement.args[cursor.position - 1]):
-            hint = f"write the line '{fields['endpoint'].address} {written}' there, and here: virtual_server group NAME"
-            cursor.report(Severity.NOTE, "a range of ports needs a virtual_server_group", hint)
+            hint = f"put the line '{fields['endpoint'].address} {written}' in a group, and use: virtual_server group NAME"
+            cursor.report(Severity.NOTE, "a port range requires a virtual_server_group", hint)
     if cursor.more():  # published files have ``dev eth0`` here
-        message = f"'{' '.join(cursor.rest())}' behind a virtual server is ignored"
-        cursor.warn(message, "the interface belongs to the VRRP address", word=3)
+        message = f"'{' '.join(cursor.rest())}' at the end of the virtual_server line is ignored"
+        cursor.warn(message, "set the interface on the VIP in virtual_ipaddress", word=3)
 
 
 def _quorum(cursor: Cursor) -> int:
     try:
         value = cursor.integer(0, MAX_UINT, "a quorum")
     except Rejected:
-        return 1  # as keepalived, also where a quorum stands above
+        return 1  # as in keepalived, even after an earlier valid quorum line
     if value == 0:
-        cursor.warn("quorum 0 would never be lost: 1 is used", "write quorum 1")
+        cursor.warn("quorum 0 could never be lost: 1 is used", "write quorum 1")
     return max(1, value)
 
 
@@ -191,19 +228,19 @@ def _flag_name(cursor: Cursor) -> str:
 
 
 def _scheduler_flag(name: str) -> Keyword[str]:
-    """Make the row of a flag; those of one scheduler count only below its ``lb_algo``."""
+    """Declare a scheduler flag. A flag of a specific scheduler applies only after its ``lb_algo`` line."""
     scheduler = name.partition("-")[0]
     below = ("lb_algo", scheduler) if scheduler in SCHEDULERS else None
-    return Keyword(name, Argument(_flag_name), "scheduler flag", sets="scheduler_flags", again=Again.EACH, below=below)
+    return Keyword(name, Argument(_flag_name), _SCHEDULER_FLAGS[name], sets="scheduler_flags", again=Again.EACH, below=below)
 
 
 _OF_HAPROXY: Final = {
     "roundrobin": "wrr, or rr without weights",
     "static-rr": "wrr, or rr without weights",
     "leastconn": "wlc, or lc without weights",
-    "source": "mh or sh, which choose by the client's address",
+    "source": "mh or sh, which hash the client's address",
 }
-"""What HAProxy's ``balance`` takes, and the nearest schedulers."""
+"""The algorithms of HAProxy's ``balance``, each with the closest schedulers."""
 
 
 def _scheduler(cursor: Cursor) -> str:
@@ -214,100 +251,115 @@ def _scheduler(cursor: Cursor) -> str:
 
 
 _SCHEDULER: Final = Argument(_scheduler, "WORD", "", " ".join(SCHEDULERS))
-SCHEDULER: Final = Keyword("lb_algo", _SCHEDULER, "which server gets the next connection", target="scheduler")
-KIND: Final = Keyword("lb_kind", METHOD_ARGUMENT, "how packets reach the servers; FULLNAT is Relevo's", default=Method())
+SCHEDULER: Final = Keyword(
+    "lb_algo",
+    _SCHEDULER,
+    "scheduler that selects the real server for each new connection; "
+    + "; ".join(f"`{name}`: {meaning}" for name, meaning in _SCHEDULER_NAMES.items()),
+    target="scheduler",
+)
+KIND: Final = Keyword(
+    "lb_kind", METHOD_ARGUMENT, f"forwarding method for the real servers; {_METHODS} (not in keepalived)", default=Method()
+)
 PROTOCOL: Final = Keyword(
     "protocol",
     choice(("TCP", "UDP", "SCTP"), "a protocol", any_case=True),
-    "protocol of the clients; SCTP on the ipvs plane alone",
+    "transport protocol of the service; SCTP requires the ipvs data plane",
     default="UDP",
 )
-ONE_PACKET: Final = Keyword("ops", flag(), "UDP: schedule every datagram by itself, without a connection", target="one_packet")
+ONE_PACKET: Final = Keyword(
+    "ops", flag(), "one-packet scheduling: schedule each UDP datagram separately, without a connection entry", target="one_packet"
+)
 IP_FAMILY: Final = Keyword(
     "ip_family",
     choice(("inet", "inet6"), "an IP version"),
-    "IP version of a firewall mark's packets",
-    default_text="that of the servers",
+    "IP version of a firewall-mark service; `inet`: IPv4; `inet6`: IPv6",
+    default_text="the IP version of the real servers",
 )
 LOCAL_GROUP: Final = Keyword(
     "laddr_group_name",
     text("the name of a local_address_group"),
-    "FULLNAT: where source addresses come from",
-    default_text="the director's own",
+    "local_address_group that supplies the source addresses for FULLNAT",
+    default_text="the node's own address",
     since=OURS,
 )
-QUORUM: Final = Keyword("quorum", Argument(_quorum, "N", "", "1..2³²-1"), "live weight that the service needs to be up")
-HYSTERESIS: Final = Keyword("hysteresis", integer(0, MAX_UINT, "a number"), "distance around the quorum")
+QUORUM: Final = Keyword(
+    "quorum", Argument(_quorum, "N", "", "1..2³²-1"), "total weight of live real servers that the service needs to be up"
+)
+HYSTERESIS: Final = Keyword(
+    "hysteresis",
+    integer(0, MAX_UINT, "a number"),
+    "margin around `quorum` that prevents flapping: quorum is lost below quorum - N, and regained at quorum + N",
+)
 SORRY_SERVER: Final = Keyword(
-    "sorry_server", Argument(lambda cursor: cursor.endpoint("a sorry server's address"), "ADDRESS [PORT]"), "server used when the quorum is lost"
+    "sorry_server", Argument(lambda cursor: cursor.endpoint("a sorry server's address"), "ADDRESS [PORT]"), "fallback server that receives the traffic while the service has no quorum"
 )  # fmt: skip
 SORRY_METHOD: Final = Keyword(
-    "sorry_server_lvs_method", METHOD_ARGUMENT, "how packets reach the sorry server", default_text="that of `lb_kind`", below=("sorry_server", "")
+    "sorry_server_lvs_method", METHOD_ARGUMENT, f"forwarding method for the sorry server; {_METHODS}", default_text="the value of `lb_kind`", below=("sorry_server", "")
 )  # fmt: skip
-HA_SUSPEND: Final = Keyword("ha_suspend", flag(), "check only while the address is on this node")
+HA_SUSPEND: Final = Keyword("ha_suspend", flag(), "run the health checks only while this node has the virtual server's address")
 MAX_UNAVAILABLE: Final = Keyword(
     "max_unavailable",
     PERCENT,
-    "share of the servers that failed checks may take out of service; the others stay",
+    "maximum share of the real servers that failed checks may take out of service; further failed servers stay in service",
     default_text="100%",
     since=OURS,
 )
 MAX_LEAVING: Final = Keyword(
     "max_leaving",
     PERCENT,
-    "a source that at once leaves out more than this share of the known servers is not believed for five minutes",
+    "maximum share of the discovered servers that one answer of a source may remove; a larger removal is held back for "
+    "at least five minutes",
     default_text="{}; 100% if all sources are `kubernetes`",
     since=OURS,
 )
 REAL_SERVERS: Final[Keyword[Any]] = Keyword(
     "real_server",
     in_braces(REAL_SERVER),
-    "a server of the pool; `*` instead of the address: all that `discover` finds",
+    "backend server of the virtual server; with `*` as the address, the template for all servers that `discover` finds",
     again=Again.EACH,
 )
-SCHEDULER_FLAGS: Final = tuple(
-    _scheduler_flag(name) for name in ("sh-port", "sh-fallback", "mh-port", "mh-fallback", "flag-1", "flag-2", "flag-3")
-)
+SCHEDULER_FLAGS: Final = tuple(map(_scheduler_flag, _SCHEDULER_FLAGS))
 
 _SERVICE_ROWS: tuple[Keyword[Any], ...] = (
     SCHEDULER,
-    Keyword("lvs_sched", _SCHEDULER, "the same as lb_algo", sets="lb_algo"),
+    Keyword("lvs_sched", _SCHEDULER, "synonym of `lb_algo`: the scheduler that selects the real server for each new connection", sets="lb_algo"),
     KIND,
-    Keyword("lvs_method", METHOD_ARGUMENT, "the same as lb_kind", sets="lb_kind"),
+    Keyword("lvs_method", METHOD_ARGUMENT, "synonym of `lb_kind`: the forwarding method for the real servers", sets="lb_kind"),
     *SCHEDULER_FLAGS,
     PROTOCOL,
     ONE_PACKET,
-    Keyword("refuse_with", words_for({"icmp": False, "reset": True}, "a refusal"), "answer to clients when there is no server", target="refuses_by_reset", since=OURS),
+    Keyword("refuse_with", words_for({"icmp": False, "reset": True}, "a rejection method"), "response to a client when no server is available; `icmp`: an ICMP error; `reset`: a TCP reset", target="refuses_by_reset", since=OURS),
     *SHIELD_ROWS,
     IP_FAMILY,
     LOCAL_GROUP,
     PERSISTENCE,
     GRANULARITY,
-    Keyword("delay_loop", DELAY_LOOP, "interval of the checks", target="delay_loop_s"),
-    Keyword("retry", integer(1, MAX_UINT, "a count", lenient=False), "failures tolerated before leaving service", default_text="that of the checker"),
-    Keyword("delay_before_retry", DELAY, "wait before a retry", default_text="that of the checker"),
-    Keyword("warmup", DELAY, "longest random delay of the first check"),
-    Keyword("connect_timeout", CONNECT_TIMEOUT, "time limit of a check's connection", default=5.0),
-    Keyword("virtualhost", host_name("a host name"), "Host header of HTTP checks"),
-    Keyword("alpha", flag(), "servers are out of service until their checks succeed"),
-    Keyword("inhibit_on_failure", flag(), "weight 0 rather than removal when a check fails"),
-    Keyword("weight", integer(1, MAX_WEIGHT, "a weight"), "weight of servers without their own"),
-    Keyword("proxy_protocol", PROXY_PROTOCOL, "PROXY header sent to the real servers; the sorry server gets none", since=OURS),
-    Keyword("smtp_alert", boolean(), "mail changes of the quorum", inherits=("global_defs.smtp_alert_checker", "global_defs.smtp_alert")),
-    Keyword("omega", flag(), "run the down-notifiers when stopping"),
+    Keyword("delay_loop", DELAY_LOOP, "interval between health checks", target="delay_loop_s"),
+    Keyword("retry", integer(1, MAX_UINT, "a count", lenient=False), "number of retries after a failed health check before the server is taken out of service", default_text="depends on the check type"),
+    Keyword("delay_before_retry", DELAY, "delay between a failed health check and its retry", default_text="depends on the check type"),
+    Keyword("warmup", DELAY, "maximum random delay before the first health check"),
+    Keyword("connect_timeout", CONNECT_TIMEOUT, "time after which a health check without a response fails", default=5.0),
+    Keyword("virtualhost", host_name("a host name"), "Host header of the HTTP_GET and SSL_GET checks of all real servers"),
+    Keyword("alpha", flag(), "keep the real servers out of service at startup until their checks have passed"),
+    Keyword("inhibit_on_failure", flag(), "when a health check fails, set the server's weight to 0 instead of removing it, so that it keeps its connections"),
+    Keyword("weight", integer(1, MAX_WEIGHT, "a weight"), "default weight of the real servers"),
+    Keyword("proxy_protocol", PROXY_PROTOCOL, "PROXY protocol header to send to the real servers, but not the sorry server (proxy data plane); `v1`: text; `v2`: binary; `off`: none", since=OURS),
+    Keyword("smtp_alert", boolean(), "send an email when the service gains or loses quorum", inherits=("global_defs.smtp_alert_checker", "global_defs.smtp_alert")),
+    Keyword("omega", flag(), "run the notify_down and quorum_down scripts at shutdown"),
     QUORUM,
     HYSTERESIS,
-    Keyword("quorum_up", script(), "script run when the quorum is gained", again=Again.FIRST),
-    Keyword("quorum_down", script(), "script run when the quorum is lost", again=Again.FIRST),
+    Keyword("quorum_up", script(), "script to run when the service gains quorum", again=Again.FIRST),
+    Keyword("quorum_down", script(), "script to run when the service loses quorum", again=Again.FIRST),
     SORRY_SERVER,
-    Keyword("sorry_server_inhibit", flag(), "keep the sorry server at weight 0 rather than removing it", below=("sorry_server", "")),
+    Keyword("sorry_server_inhibit", flag(), "while the service has quorum, keep the sorry server at weight 0 instead of removing it", below=("sorry_server", "")),
     SORRY_METHOD,
     HA_SUSPEND,
-    Keyword("slow_start", DELAY, "how long the weight of a server grows that comes into service", since=OURS),
+    Keyword("slow_start", DELAY, "time over which the weight of a real server ramps up when it enters service", since=OURS),
     MAX_UNAVAILABLE,
     DISCOVER,
     MAX_LEAVING,
-    Keyword("wait_for_checks", flag(), "no connections before each check has had a result", since=OURS),
+    Keyword("wait_for_checks", flag(), "accept no connections for a new service until each of its health checks has a result", since=OURS),
     REAL_SERVERS,
     *SERVICE_ROWS,
 )  # fmt: skip
@@ -321,4 +373,9 @@ VIRTUAL_SERVER: Final = Block(
 )
 
 
-SERVICES: Final[Keyword[Any]] = Keyword("virtual_server", in_braces(VIRTUAL_SERVER), "a virtual service", again=Again.EACH)
+SERVICES: Final[Keyword[Any]] = Keyword(
+    "virtual_server",
+    in_braces(VIRTUAL_SERVER),
+    "load-balanced service: an address and port, firewall mark or group, with its real servers",
+    again=Again.EACH,
+)

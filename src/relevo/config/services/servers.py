@@ -5,8 +5,8 @@
         TCP_CHECK { }
     }
 
-A service may have ten thousand servers that differ in little but their addresses. So the first plain server of a service is built
-in full, and the others are copies of it (``_Defaults.plain``). ``checks`` builds their checks.
+A service may have ten thousand servers that differ only in address and weight. The first such plain server is therefore built in
+full, and the others are copied from it (``_Defaults.plain``). ``checks`` builds their health checks.
 """
 
 from __future__ import annotations
@@ -41,17 +41,17 @@ from relevo.model.checks import AgentCheck, DnsCheck, HttpCheck, SmtpCheck, TcpC
 from relevo.model.discovery import ANY
 
 KEEPS_PORT: Final = (Forwarding.DR, Forwarding.TUN)
-"""The forwarding methods that cannot change the port: the server gets the client's packet as it is."""
-MIXING: Final = "lb_kind TUN, lb_kind FULLNAT and data_plane proxy may mix them"
+"""The forwarding methods that cannot change the port: the server receives the client's packet unmodified."""
+MIXING: Final = "mixing IP versions requires lb_kind TUN, lb_kind FULLNAT or data_plane proxy"
 _PLAIN_KEYS: Final = frozenset(("endpoint", WEIGHT.key, CHECKS))
-"""The settings of a plain server, which are all that most ``real_server`` blocks have."""
+"""The settings of a plain server. Most ``real_server`` blocks have no others."""
 _STREAMS: Final = (TcpCheck, HttpCheck, SmtpCheck, AgentCheck)
 _DATAGRAMS: Final = (UdpCheck, DnsCheck)
 """The checks over TCP, and those over UDP."""
 
 
 def real_servers(fields: Fields, above: Outer, service: Endpoint, client_ports: Set[int]) -> tuple[RealServer, ...]:
-    """Return the real servers of a service. Duplicates, and servers of an IP version that cannot be reached, are refused.
+    """Return the real servers of a service. Duplicates, and servers of an IP version that cannot be reached, are rejected.
 
     The servers inherit from ``above``. ``client_ports`` are the ports of the service's addresses; a firewall-mark service has none.
     """
@@ -63,7 +63,7 @@ def real_servers(fields: Fields, above: Outer, service: Endpoint, client_ports: 
         declared = endpoint_of(block)
         if declared.address == ANY.address:  # ``real_server *`` is the template for ``discovered``
             if DISCOVER.key not in fields:
-                block.report(Severity.WARNING, "", "'real_server *' has no effect without discover", "name a source")
+                block.report(Severity.WARNING, "", "'real_server *' has no effect without discover", "add a discover line")
             continue
         block.above = above
         server = _server(block, declared, service, defaults)
@@ -71,18 +71,19 @@ def real_servers(fields: Fields, above: Outer, service: Endpoint, client_ports: 
         block.above = NO_BLOCKS  # a cycle would keep the whole tree in memory
         _look_at_agent(block, server)
         if (":" in server.endpoint.address) != ipv6 and not may_mix(fields, server.forwarding):
-            message = f"{server.endpoint} and the virtual server are of different IP versions: left out"
+            message = f"real server {server.endpoint} and the virtual server have different IP versions: ignored"
             block.report(Severity.ERROR, "", message, MIXING)
         elif servers.setdefault(server.endpoint, server) is not server:
-            message = f"real server {server.endpoint} is there already: left out"
+            message = f"duplicate real server {server.endpoint}: ignored"
             block.report(Severity.ERROR, "", message, "remove one of the two")
     return tuple(servers.values())
 
 
 def may_mix(service: Fields, forwarding: Forwarding) -> bool:
-    """Whether a server may have another IP version than its clients.
+    """Whether a server may have a different IP version than its clients.
 
-    Nothing that keepalived reads lets it but a tunnel: a line that keepalived leaves out must not bring another plane.
+    In keepalived's syntax only a tunnel allows this. A line that keepalived ignores must not make Relevo select another data
+    plane.
     """
     return (
         forwarding in (Forwarding.TUN, Forwarding.FULLNAT) or service.above.value((("global_defs", "data_plane"),), "") == "proxy"
@@ -90,12 +91,12 @@ def may_mix(service: Fields, forwarding: Forwarding) -> bool:
 
 
 def discovered(fields: Fields, service: Endpoint, client_ports: Set[int]) -> RealServer:
-    """Return the template for discovered servers: the last ``real_server *``, else what an empty one would be."""
+    """Return the template for discovered servers: the last ``real_server *``, or the defaults if there is none."""
     blocks: list[Fields] = [block for block in fields.given(REAL_SERVERS, []) if endpoint_of(block).address == ANY.address]
     template = blocks[-1] if blocks else Fields(fields.cursor, REAL_SERVER)
     declared: Endpoint = template.get("endpoint", ANY)
     template.above = fields.above.with_block(fields)
-    # It is built without its port, so that checks go to the port that the source names for each server.
+    # The template is built without its port, so that checks use the port that the source supplies for each server.
     server = _server(template, ANY, service, _Defaults.of(fields, service, client_ports))
     template.above = NO_BLOCKS
     _look_at_agent(template, server)
@@ -104,12 +105,12 @@ def discovered(fields: Fields, service: Endpoint, client_ports: Set[int]) -> Rea
 
 
 def inherited_port(fields: Fields, service: Endpoint) -> int:
-    """Return the port of a server that names none. For a ``group`` it is 0: each packet keeps its port."""
+    """Return the default port of a server. For a ``group`` it is 0: each packet keeps its port."""
     return 0 if "group" in fields else service.port
 
 
 class _Defaults(msgspec.Struct):
-    """The settings that the servers of a service have unless they set their own."""
+    """The settings that the servers of a service inherit."""
 
     method: Method
     weight: int
@@ -118,7 +119,7 @@ class _Defaults(msgspec.Struct):
     keeps_port: bool
     client_ports: Set[int]
     plain: RealServer | None = None
-    """A server that has only ``_PLAIN_KEYS`` and caused no finding: the original for further plain servers."""
+    """A server that has only ``_PLAIN_KEYS`` and caused no diagnostic. Further plain servers are copied from it."""
 
     @classmethod
     def of(cls, service: Fields, endpoint: Endpoint, client_ports: Set[int]) -> _Defaults:
@@ -131,7 +132,7 @@ class _Defaults(msgspec.Struct):
 
 def _server(fields: Fields, declared: Endpoint, service: Endpoint, defaults: _Defaults) -> RealServer:
     """Build one server from its block."""
-    # With DR or TUN, a server with another port than the service's gets a warning, so it cannot be a copy.
+    # With DR or TUN, a server whose port differs from the service's gets a warning, so it cannot be a copy.
     is_plain = (
         fields.keys() <= _PLAIN_KEYS and bool(declared.port) and (declared.port == defaults.port or not defaults.keeps_port)
     )
@@ -158,9 +159,9 @@ def _forwarded_to(fields: Fields, declared: Endpoint, method: Method, defaults: 
     """Return the destination of a server's packets. With DR and TUN that is always the service's port, as in IPVS."""
     keeps_port = method.forwarding in KEEPS_PORT
     if keeps_port and declared.port and defaults.client_ports - {declared.port}:
-        message = f"{method.forwarding} cannot change the port: {defaults.port or 'that of the packet'} is used"
-        message += f"; checks go to {declared.port}" if fields.get(CHECKS) else ""
-        fields.report(Severity.WARNING, "", message, "write the port of the virtual server")
+        message = f"{method.forwarding} cannot change the port: {defaults.port or 'the original destination port'} is used"
+        message += f"; health checks use port {declared.port}" if fields.get(CHECKS) else ""
+        fields.report(Severity.WARNING, "", message, "use the port of the virtual server")
     return Endpoint(declared.address, defaults.port) if keeps_port or not declared.port else declared
 
 
@@ -168,7 +169,7 @@ def _thresholds(fields: Fields) -> dict[str, int]:
     """Return overrides that clear both thresholds if they contradict each other; otherwise no overrides."""
     if LTHRESHOLD.key not in fields or not 0 < fields.effective(UTHRESHOLD) < fields[LTHRESHOLD.key]:
         return {}
-    fields.report(Severity.ERROR, LTHRESHOLD.key, "lthreshold is above uthreshold: both are ignored")
+    fields.report(Severity.ERROR, LTHRESHOLD.key, "lthreshold exceeds uthreshold: both are ignored")
     return {"upper_threshold": 0, "lower_threshold": 0}
 
 
@@ -177,15 +178,21 @@ def _slow_start(fields: Fields, defaults: _Defaults) -> float:
     if not slow_start_s or fields.given(WEIGHT, defaults.weight) != 1:
         return slow_start_s
     # Weights are integers: there is no step between 0 and 1.
-    message = "slow_start needs a weight above 1: this server comes with its full weight at once"
-    fields.report(Severity.WARNING, SLOW_START.key, message, "write weight 100 in every server of the service")
+    message = "slow_start requires a weight above 1: this server gets its full weight immediately"
+    fields.report(
+        Severity.WARNING, SLOW_START.key, message, "scale up the weights of all servers of the service, for example to 100"
+    )
     return 0.0
 
 
 def _look_at_agent(fields: Fields, server: RealServer) -> None:
     if server.weight == 1 and AgentCheck in map(type, server.checks):
-        message = "percentages of an agent need a weight above 1: this server has its full share at all but 0%"
-        fields.report(Severity.NOTE, WEIGHT.key, message, "write weight 100 in every server of the service")
+        message = (
+            "AGENT_CHECK percentages require a weight above 1: this server keeps its full weight at any percentage except 0%"
+        )
+        fields.report(
+            Severity.NOTE, WEIGHT.key, message, "scale up the weights of all servers of the service, for example to 100"
+        )
 
 
 def _with_proxy_header(server: RealServer, service: Fields, port: int) -> RealServer:

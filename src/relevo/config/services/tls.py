@@ -1,4 +1,4 @@
-"""``SSL``: the certificate of checks over TLS, and the authorities that sign those of servers.
+"""``SSL``: the client certificate of TLS health checks, and the CAs that sign the servers' certificates.
 
 ::
 
@@ -7,7 +7,7 @@
         certificate /etc/relevo/checks.pem
     }
 
-Unlike in keepalived, ``ca`` turns the verification of servers' certificates on. Without it, a note names the unverified checks.
+Unlike in keepalived, ``ca`` enables the verification of server certificates. Without it, a note reports the unverified checks.
 """
 
 from __future__ import annotations
@@ -27,24 +27,33 @@ from relevo.model.tls import TlsClient
 AUTHORITIES: Final = Keyword(
     "ca",
     text("a file"),
-    "certificates of the authorities that servers' certificates must be signed by",
+    "file of CA certificates against which SSL_GET verifies the real servers' certificates",
     target="authorities",
     default_text="none: certificates are not verified",
 )
-CERTIFICATE: Final = Keyword("certificate", text("a file"), "certificate that checks show to a server", default_text="none")
-KEY: Final = Keyword("key", text("a file"), "its key", default_text="in the same file")
-PASSWORD: Final = Keyword("password", text("a password"), "password of the key", default_text="none")
+CERTIFICATE: Final = Keyword(
+    "certificate", text("a file"), "client certificate that SSL_GET checks present to the real servers", default_text="none"
+)
+KEY: Final = Keyword(
+    "key",
+    text("a file"),
+    "private key of the client certificate for SSL_GET checks",
+    default_text="read from the certificate file",
+)
+PASSWORD: Final = Keyword(
+    "password", text("a password"), "passphrase of the client certificate's private key", default_text="none"
+)
 
 SSL: Final[Keyword[Any]] = Keyword(
     "SSL",
     in_braces(Block("SSL", (AUTHORITIES, CERTIFICATE, KEY, PASSWORD), (TlsClient,))),
-    "certificates of SSL_GET",
+    "CA and client certificates for SSL_GET checks",
     again=Again.JOIN,
 )
 
 
 def tls_client(root: Fields) -> TlsClient:
-    """Return what the block says; a key without a certificate is left out."""
+    """Build the TLS client settings. A key without a certificate is ignored."""
     fields: Fields | None = root.given(SSL)
     client = TlsClient() if fields is None else fields.into(TlsClient)
     if not client.authorities:
@@ -52,12 +61,12 @@ def tls_client(root: Fields) -> TlsClient:
     if fields is None or client.certificate or not (client.key or client.password):
         return client
     row = KEY if client.key else PASSWORD
-    fields.report(Severity.WARNING, row.key, f"'{row.name}' without a certificate: ignored", f"write {CERTIFICATE.name} FILE")
+    fields.report(Severity.WARNING, row.key, f"'{row.name}' requires a certificate: ignored", f"write {CERTIFICATE.name} FILE")
     return TlsClient(client.authorities)
 
 
 def _note_unverified(root: Fields) -> None:
-    """Say once that certificates are not verified, at the first check that does not say so itself."""
+    """Report once that certificates are not verified, at the first check that has no ``verify`` line."""
     unverified = [
         check
         for service in root.given(SERVICES, ())
@@ -67,6 +76,6 @@ def _note_unverified(root: Fields) -> None:
     ]
     if not unverified:
         return
-    others = f", and {len(unverified) - 1} more" if len(unverified) > 1 else ""
-    message = f"SSL_GET accepts any certificate here{others}, as in keepalived"
-    unverified[0].report(Severity.NOTE, "", message, "name the authority: SSL { ca FILE }; or write verify on, or verify off")
+    others = f" (and in {len(unverified) - 1} more)" if len(unverified) > 1 else ""
+    message = f"SSL_GET accepts any certificate in this check{others}, as in keepalived"
+    unverified[0].report(Severity.NOTE, "", message, "configure a CA with SSL { ca FILE }, or set verify on or verify off")

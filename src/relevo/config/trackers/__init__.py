@@ -1,1 +1,1 @@
-"""What instances track: scripts, files, processes and BFD sessions."""
+"""The trackers of VRRP instances: scripts, files, processes and BFD sessions."""

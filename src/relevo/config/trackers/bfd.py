@@ -10,7 +10,7 @@
         multiplier 3
     }
 
-``track_bfd`` and ``BFD_CHECK`` name it.
+``track_bfd`` and ``BFD_CHECK`` refer to it by name.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from relevo.config.language.fields import Fields
 from relevo.config.language.no_effect_keywords import unneeded
 from relevo.config.language.registry import Again, Block, Keyword
 from relevo.config.text.diagnostics import Severity
-from relevo.config.trackers.keywords import MAX_WEIGHT, Weight, weight
+from relevo.config.trackers.keywords import MAX_WEIGHT, Weight, weight, weight_help
 from relevo.model.bfd import BfdSession
 
-_BOTH: Final = "trackers and checks that name the session hear of it, and nobody else"
+_BOTH: Final = "the session always affects exactly the trackers and checks that refer to it"
 
 
 def _milliseconds(low: float, high: float) -> Argument[float]:
@@ -43,53 +43,93 @@ def _milliseconds(low: float, high: float) -> Argument[float]:
 
 
 NEIGHBOUR: Final = Keyword(
-    "neighbor_ip", address("an address"), "the other end", target="neighbour", default_text="none: it is required"
+    "neighbor_ip", address("an address"), "IP address of the BFD neighbour", target="neighbour", default_text="none (required)"
 )
-SOURCE: Final = Keyword("source_ip", address("an address"), "this end", target="source", default_text="as the route has it")
+SOURCE: Final = Keyword(
+    "source_ip",
+    address("an address"),
+    "source address of the BFD packets",
+    target="source",
+    default_text="chosen by the routing table",
+)
 BFD_INSTANCE: Final = Block(
     "bfd_instance",
     (
         NEIGHBOUR,
-        Keyword("neighbour_ip", address("an address"), "the same as neighbor_ip", sets="neighbor_ip"),
+        Keyword(
+            "neighbour_ip",
+            address("an address"),
+            "synonym of `neighbor_ip`: the IP address of the BFD neighbour",
+            sets="neighbor_ip",
+        ),
         SOURCE,
-        Keyword("min_rx", _milliseconds(1, 1000), "shortest interval in which packets are wanted", target="min_rx_s"),
-        Keyword("min_tx", _milliseconds(1, 1000), "shortest interval in which packets are sent", target="min_tx_s"),
-        Keyword("idle_tx", _milliseconds(1000, 10_000), "interval while the session is down", target="idle_tx_s"),
-        Keyword("multiplier", integer(1, 255, "a factor"), "missing packets that end the session"),
-        Keyword("passive", flag(), "wait for the other end"),
-        Keyword("ttl", integer(1, 255, "a time to live"), "time to live of packets"),
-        Keyword("hoplimit", integer(1, 255, "a hop limit"), "the same over IPv6", sets="ttl"),
-        Keyword("max_hops", integer(-1, 255, "a count"), "hops that packets may have made; -1: any"),
-        Keyword("multihop", boolean(), "use the port of RFC 5883"),
-        Keyword("weight", weight(-MAX_WEIGHT, MAX_WEIGHT), "added to the priority; 0: its loss means FAULT", default=Weight(0)),
-        unneeded("vrrp", flag(), "only VRRP hears of it", _BOTH),
-        unneeded("checker", flag(), "only checks hear of it", _BOTH),
+        Keyword(
+            "min_rx",
+            _milliseconds(1, 1000),
+            "minimum interval between received BFD packets that this node requests",
+            target="min_rx_s",
+        ),
+        Keyword("min_tx", _milliseconds(1, 1000), "minimum interval between transmitted BFD packets", target="min_tx_s"),
+        Keyword(
+            "idle_tx",
+            _milliseconds(1000, 10_000),
+            "interval between transmitted BFD packets while the session is down",
+            target="idle_tx_s",
+        ),
+        Keyword("multiplier", integer(1, 255, "a factor"), "number of missed BFD packets after which the session is down"),
+        Keyword("passive", flag(), "send no BFD packets until the neighbour has sent one"),
+        Keyword("ttl", integer(1, 255, "a TTL"), "TTL of transmitted BFD packets"),
+        Keyword(
+            "hoplimit",
+            integer(1, 255, "a hop limit"),
+            "synonym of `ttl`: the IPv6 hop limit of transmitted BFD packets",
+            sets="ttl",
+        ),
+        Keyword(
+            "max_hops",
+            integer(-1, 255, "a count"),
+            "maximum number of hops that a received BFD packet may have crossed; -1: no limit",
+        ),
+        Keyword("multihop", boolean(), "use multihop BFD and its UDP port (RFC 5883)"),
+        Keyword(
+            "weight",
+            weight(-MAX_WEIGHT, MAX_WEIGHT),
+            f"effect on a tracking instance; {weight_help('the session is up', 'it is down')}",
+            default=Weight(0),
+        ),
+        unneeded("vrrp", flag(), "report the BFD session's state only to VRRP", _BOTH),
+        unneeded("checker", flag(), "report the BFD session's state only to health checks", _BOTH),
     ),
     (BfdSession,),
     header=read_name,
     syntax="NAME",
 )
 BFD_INSTANCES: Final[Keyword[Any]] = Keyword(
-    "bfd_instance", in_braces(BFD_INSTANCE), "a BFD session with a neighbour", again=Again.EACH
+    "bfd_instance",
+    in_braces(BFD_INSTANCE),
+    "BFD (Bidirectional Forwarding Detection) session with a neighbour, for `track_bfd` and BFD_CHECK",
+    again=Again.EACH,
 )
 
 
 def sessions(blocks: Mapping[str, Fields]) -> tuple[BfdSession, ...]:
-    """Return the sessions of blocks by name. Of two between the same ends the first is used: a neighbour takes them for one."""
+    """Build the sessions. Of two with the same addresses only the first is used, because the neighbour cannot distinguish
+    them.
+    """
     by_ends: dict[tuple[str, str, bool], BfdSession] = {}
     for name, fields in blocks.items():
         session = _session(name, fields)
         first = by_ends.setdefault((session.neighbour, session.source, session.multihop), session)
         if first is not session:
-            message = f"bfd_instance '{name}' has the addresses of '{first.name}': left out"
-            fields.report(Severity.ERROR, "name", message, f"let all trackers and checks name '{first.name}'")
+            message = f"bfd_instance '{name}' has the same addresses as '{first.name}': ignored"
+            fields.report(Severity.ERROR, "name", message, f"use '{first.name}' in all trackers and checks")
     return tuple(by_ends.values())
 
 
 def _session(name: str, fields: Fields) -> BfdSession:
     bfd = fields.into(BfdSession, name=name)
     if bfd.source and (":" in bfd.source) is not (":" in bfd.neighbour):
-        message = f"source_ip {bfd.source} is of another IP version than {bfd.neighbour}: ignored"
-        fields.report(Severity.ERROR, SOURCE.key, message, "name this node's address of that version")
+        message = f"source_ip {bfd.source} and the neighbour {bfd.neighbour} have different IP versions: ignored"
+        fields.report(Severity.ERROR, SOURCE.key, message, "use a local address of the neighbour's IP version")
         return msgspec.structs.replace(bfd, source="")
     return bfd

@@ -1,8 +1,8 @@
-"""Turns the blocks that declare trackers into the model: scripts, files, processes and BFD sessions.
+"""Builds the model of the tracker declarations: scripts, files, processes and BFD sessions.
 
-``declared`` runs before the instances are assembled, so that their ``track_…`` lists may name a tracker that stands below them,
-which keepalived does not allow. ``used`` runs afterwards, and drops the scripts that no instance tracks. A block with a mistake
-is reported and left out; nothing here raises.
+``declared`` runs before the instances are built, so that a ``track_…`` list may refer to a tracker declared after it, which
+keepalived does not allow. ``used`` runs afterwards, and drops the scripts that no instance tracks. An invalid block is reported
+and skipped; nothing here raises.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from relevo.model.trackers import MAX_QUORUM
 
 
 class Declared(msgspec.Struct, frozen=True):
-    """The usable trackers of a file, each with its block and the weight of its own.
+    """The usable trackers of a file, each with its block and its declared weight.
 
     ``order`` has the position in the file of each top-level statement, by identity.
     """
@@ -62,7 +62,7 @@ class Declared(msgspec.Struct, frozen=True):
 
 
 def declared(root: Fields) -> Declared:
-    """Return the trackers of a file. Of two of one kind and name the first is used."""
+    """Return the trackers of a file. Of duplicates with the same kind and name, the first is used."""
     bfd_blocks = _usable(root, BFD_INSTANCES, NEIGHBOUR)
     bfd_sessions = sessions(bfd_blocks)
     blocks = {
@@ -84,7 +84,7 @@ def declared(root: Fields) -> Declared:
             kind: {name: fields.effective(fields.block.table["weight"]) for name, fields in named.items()}
             for kind, named in blocks.items()
         },
-        # A file without trackers never asks, and may have ten thousand statements.
+        # Only trackers need the order, and a file may have ten thousand statements.
         order={id(statement): index for index, statement in enumerate(statements)} if any(blocks.values()) else {},
     )
 
@@ -95,9 +95,9 @@ def _usable(root: Fields, row: Keyword[Any], needed: Keyword[Any]) -> dict[str, 
     for fields in root.given(row, ()):
         name = name_of(fields)
         if name in usable:
-            fields.report(Severity.ERROR, "name", f"{row.key} '{name}' is there already: left out", "rename one of the two")
+            fields.report(Severity.ERROR, "name", f"duplicate {row.key} '{name}': ignored", "rename one of the two")
         elif fields.given(needed) is None:
-            message = f"{row.key} '{name}' has no {needed.name}: left out"
+            message = f"{row.key} '{name}' has no {needed.name}: ignored"
             fields.report(Severity.ERROR, "name", message, f"write {needed.name} …")
         else:
             usable[name] = fields
@@ -106,10 +106,11 @@ def _usable(root: Fields, row: Keyword[Any], needed: Keyword[Any]) -> dict[str, 
 
 def _script(name: str, fields: Fields) -> VrrpScript:
     script = fields.given(SCRIPT)
-    assert script is not None  # ``_usable`` has seen to that
+    assert script is not None  # guaranteed by ``_usable``
     user, group = fields.given(USER, ("", ""))
     tracker = fields.into(VrrpScript, name=name, script=msgspec.structs.replace(script, user=user, group=group))
-    return msgspec.structs.replace(tracker, timeout_s=fields.given(TIMEOUT, tracker.interval_s))  # by default until the next run
+    # The default timeout is the interval.
+    return msgspec.structs.replace(tracker, timeout_s=fields.given(TIMEOUT, tracker.interval_s))
 
 
 def _file(name: str, fields: Fields) -> TrackFile:
@@ -124,13 +125,14 @@ def _process(name: str, fields: Fields) -> TrackProcess:
     assert command is not None
     match = fields.given(MATCH, ParameterMatch.EXACT if command.parameters else ParameterMatch.ANY)
     most = fields.effective(QUORUM_MAX)
-    least = fields.given(QUORUM, min(default_of(fields.block, QUORUM), most))  # with "quorum_max 0" alone none may run
+    # "quorum_max 0" alone means that no process may run
+    least = fields.given(QUORUM, min(default_of(fields.block, QUORUM), most))
     if least > most:
-        message = f"quorum {least} is above quorum_max {most}: quorum_max is left out"
-        fields.report(Severity.ERROR, QUORUM_MAX.key, message, "write a range that can be met")
+        message = f"quorum {least} exceeds quorum_max {most}: quorum_max is ignored"
+        fields.report(Severity.ERROR, QUORUM_MAX.key, message, "lower quorum or raise quorum_max")
         most = MAX_QUORUM
     delays = {}
-    if DELAY.key in fields:  # it stands for each of the two that has no line of its own
+    if DELAY.key in fields:  # ``delay`` is the default of both delays
         delays = {row.target: fields[DELAY.key] for row in (FORK_DELAY, TERMINATE_DELAY) if row.key not in fields}
     return fields.into(
         TrackProcess,
@@ -147,11 +149,11 @@ def _process(name: str, fields: Fields) -> TrackProcess:
 
 
 def used(declared: Declared, instances: Iterable[VrrpInstance]) -> Trackers:
-    """Return the declared trackers without the scripts that nothing tracks: keepalived does not run them either."""
+    """Return the declared trackers without the untracked scripts, which keepalived does not run either."""
     tracked = {source.name for instance in instances for source in instance.tracked if source.kind is TrackerKind.SCRIPT}
     for name, fields in declared.blocks[TrackerKind.SCRIPT].items():
         if name not in tracked:
             message = f"vrrp_script '{name}' is not used: it does not run"
-            fields.report(Severity.WARNING, "name", message, f"write track_script {{ {name} }}, or remove the block")
+            fields.report(Severity.WARNING, "name", message, f"add track_script {{ {name} }} to an instance, or remove the block")
     scripts = tuple(script for script in declared.trackers.scripts if script.name in tracked)
     return msgspec.structs.replace(declared.trackers, scripts=scripts)

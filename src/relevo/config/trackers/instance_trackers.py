@@ -1,4 +1,4 @@
-"""Works out what each VRRP instance tracks: by its own ``track_…`` lists, by those of its sync group, and by its routes.
+"""Determines each VRRP instance's trackers from its own ``track_…`` lists, those of its sync group, and its routes.
 
 ::
 
@@ -7,18 +7,18 @@
             VI_1
             VI_2
         }
-        sync_group_tracking_weight       # else most weights of VI_1 and VI_2 do not count
+        sync_group_tracking_weight       # otherwise most weights in VI_1 and VI_2 are ignored
         track_interface {
             eth1 weight -20
         }
     }
 
-A source with a weight changes the priority when it fails; a source with the weight 0 means FAULT. keepalived allows no weight
-where a changed priority makes no sense, and Relevo follows its rules, with a warning for each line that they change:
+A tracker with a weight changes the priority; a failed tracker with weight 0 causes FAULT. keepalived allows no weight where a
+priority change makes no sense. Relevo follows the same rules, and warns about each line that they change:
 
-- The owner of the addresses, with priority 255, keeps its priority.
-- The members of a sync group must move together, so their own weights need ``sync_group_tracking_weight``.
-- An interface that has adverts, addresses or routes of the instance is needed in any case.
+- The address owner keeps its priority of 255.
+- The members of a sync group must fail over together, so their own weights require ``sync_group_tracking_weight``.
+- An interface that carries the instance's adverts, addresses or routes is always required.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def track(
     sources = Sources(declared, services)
     by_name = {instance.name: instance for instance in instances}
     lines_of_group: dict[str, list[Line]] = {}  # by member
-    without_weights: set[str] = set()  # members whose own weights do not count
+    without_weights: set[str] = set()  # members whose own weights are ignored
     for group, fields in groups:
         lines = _group_lines([by_name[name] for name in group.members], sources.lines(fields), fields)
         places.record(_positions(lines, "vrrp_sync_group", group.name))
@@ -79,7 +79,7 @@ def track(
 
 
 def _without_own_interface(instance: VrrpInstance, lines: list[Line], fields: Fields) -> list[Line]:
-    """Leave the instance's own interface out: unless ``dont_track_primary`` is given, its loss means FAULT anyway."""
+    """Drop the instance's own interface: its failure already causes FAULT, unless ``dont_track_primary`` is set."""
     kept = []
     for line in lines:
         if line.tracked.kind is TrackerKind.INTERFACE and line.tracked.name == instance.interface:
@@ -101,7 +101,9 @@ def _interfaces_of_routes(fields: Fields) -> Iterator[Line]:
 
 
 def _unweight_needed_interfaces(instance: VrrpInstance, lines: list[Line], routed: list[Line], fields: Fields) -> list[Line]:
-    """Set the weight of an interface to 0 if its loss means FAULT anyway. A positive weight would otherwise decide elections."""
+    """Set the weight of an interface to 0 if its failure causes FAULT anyway. A positive weight would otherwise decide
+    elections.
+    """
     needed = {address.device for address in (*instance.addresses, *instance.excluded_addresses) if address.tracked}
     needed |= {line.tracked.name for line in routed}
     if instance.track_primary:
@@ -112,8 +114,8 @@ def _unweight_needed_interfaces(instance: VrrpInstance, lines: list[Line], route
     for line in lines:
         kind, name = line.tracked.kind, line.tracked.name
         if kind is TrackerKind.INTERFACE and name in needed and (line.tracked.weight or line.tracked.reverse):
-            message = f"the weight is 0, as in keepalived: '{instance.name}' has its adverts, an address or a route on {name}"
-            line.warn(fields, message, "write no_track behind the address or route, or the weight 0")
+            message = f"weight 0 is used, as in keepalived: '{instance.name}' has its adverts, an address or a route on {name}"
+            line.warn(fields, message, "add no_track after the address or route, or use weight 0")
             kept.append(msgspec.structs.replace(line, tracked=Tracked(kind, name)))
         else:
             kept.append(line)
@@ -123,20 +125,20 @@ def _unweight_needed_interfaces(instance: VrrpInstance, lines: list[Line], route
 def _drop_weighted(instance: VrrpInstance, lines: list[Line], fields: Fields, *, in_group: bool) -> list[Line]:
     """Drop the weighted lines of an owner, or of a member of a group without ``sync_group_tracking_weight`` (``in_group``)."""
     owner = instance.priority == PRIORITY_OWNER
-    why = "the sync group has no sync_group_tracking_weight" if in_group else "the instance owns its address"
-    hint = "write the weight 0, or sync_group_tracking_weight" if in_group else "write the weight 0"
+    why = "the sync group has no sync_group_tracking_weight" if in_group else "the instance is the address owner (priority 255)"
+    hint = "use weight 0, or add sync_group_tracking_weight" if in_group else "use weight 0"
     kept = []
     for line in lines:
         kind, weight = line.tracked.kind, line.tracked.weight
-        # keepalived looks at the weights of processes for owners alone.
+        # keepalived checks the weights of processes only for address owners.
         if weight == 0 or (kind is TrackerKind.PROCESS and not owner):
             kept.append(line)
         elif kind is TrackerKind.INTERFACE and in_group:
-            message = f"the weight counts although {why}: keepalived applies it too, and says the contrary"
-            line.warn(fields, message, "write sync_group_tracking_weight to make it plain, or the weight 0")
+            message = f"the weight applies although {why}: keepalived also applies it, despite logging the opposite"
+            line.warn(fields, message, "add sync_group_tracking_weight to make this explicit, or use weight 0")
             kept.append(line)
         elif kind is TrackerKind.FILE and weight == default_of(TRACK_FILE, FILE_WEIGHT).value:
-            # keepalived takes the default weight for one that was not written, and keeps the file.
+            # keepalived treats the default weight as unset, and keeps tracking the file.
             line.warn(fields, f"the weight is ignored, as in keepalived: {why}", hint)
             kept.append(line.with_weight(0))
         else:
@@ -145,24 +147,29 @@ def _drop_weighted(instance: VrrpInstance, lines: list[Line], fields: Fields, *,
 
 
 def _group_lines(members: Sequence[VrrpInstance], lines: list[Line], fields: Fields) -> list[Line]:
-    """Return what a sync group tracks for all members; weights do not count if one of them owns its address."""
+    """Return the trackers that a sync group adds to all members. Weights become 0 if a member is an address owner."""
     if all(member.priority != PRIORITY_OWNER for member in members):
         return lines
     for line in lines:
         if line.tracked.weight:
-            message = "the weight is 0, as in keepalived: a member of the sync group owns its address"
-            line.warn(fields, message, "write the weight 0")
+            message = "weight 0 is used, as in keepalived: a member of the sync group is an address owner (priority 255)"
+            line.warn(fields, message, "use weight 0")
     return [line.with_weight(0) for line in lines]
 
 
 def _joined(own: Iterable[Line], of_group: Iterable[Line], fields: Fields) -> tuple[Tracked, ...]:
-    """Return what an instance tracks in all. Where both name a source, the group's weight counts unless the own one is 0."""
+    """Merge an instance's trackers with its group's. For a tracker in both, the group's weight wins unless the instance's is
+    0.
+    """
     sources = {(line.tracked.kind, line.tracked.name): line.tracked for line in own}
     for line in of_group:
         key = (line.tracked.kind, line.tracked.name)
         if key in sources and sources[key].reverse != line.tracked.reverse:
             name = name_of(fields)
-            message = f"'{name}' tracks {line.tracked.name} too, and one line has 'reverse': keepalived may mix the two"
+            message = (
+                f"'{name}' also tracks {line.tracked.name}, and only one of the lines has 'reverse': keepalived may combine "
+                "the two"
+            )
             fields.findings.add(Severity.NOTE, line.at.place(1), message, "remove one of the lines", line.keyword)
         if key not in sources or sources[key].weight:
             sources[key] = line.tracked

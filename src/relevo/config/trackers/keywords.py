@@ -1,4 +1,4 @@
-"""``vrrp_script``, ``track_file`` and ``vrrp_track_process``: what can be tracked. The ``track_…`` lists say who tracks it.
+"""``vrrp_script``, ``track_file`` and ``vrrp_track_process``: the tracker declarations that ``track_…`` lists refer to.
 
 ::
 
@@ -10,7 +10,7 @@
     }
     track_file maintenance {
         file /run/maintenance
-        weight 0                         # any number but 0 means FAULT
+        weight 0                         # any non-zero number causes FAULT
         init_file 0
     }
     vrrp_track_process web {
@@ -34,9 +34,9 @@ from relevo.model import ParameterMatch, TrackFile, TrackProcess, VrrpScript
 from relevo.model.trackers import MAX_QUORUM
 
 MAX_WEIGHT: Final = 253
-"""Largest weight of a script, an interface or a BFD session either way: from priority 1 to 254, the last below an owner's."""
+"""Maximum absolute weight of a script, interface or BFD session: the span from priority 1 to 254, just below an owner's."""
 MAX_NUMBER_WEIGHT: Final = 254
-"""The same of files and processes, as in keepalived: a file whose number is 1 can then mean FAULT."""
+"""Maximum absolute weight of a file or process, as in keepalived. It lets a file that contains 1 cause FAULT."""
 
 
 class Weight(msgspec.Struct, frozen=True):
@@ -46,14 +46,22 @@ class Weight(msgspec.Struct, frozen=True):
     reverse: bool = False
 
 
+def weight_help(good: str, bad: str) -> str:
+    """Describe the values of a tracker's ``weight``, given the conditions for success and failure."""
+    return (
+        f"positive: added to the priority while {good}; negative: lowers the priority while {bad}; 0: FAULT while {bad}; "
+        "`reverse` inverts the effect"
+    )
+
+
 def weight(low: int, high: int) -> Argument[Weight]:
     """``N [reverse]``."""
 
     def read(cursor: Cursor) -> Weight:
         value = cursor.integer(low, high, "a weight", words=True)
         option = cursor.word() if cursor.more() else None
-        if option not in (None, "reverse"):  # the weight counts all the same, as in keepalived
-            cursor.report(Severity.ERROR, f"'{option}' is not an option of a weight: ignored", "write reverse, or nothing")
+        if option not in (None, "reverse"):  # the weight still applies, as in keepalived
+            cursor.report(Severity.ERROR, f"unknown weight option '{option}': ignored", "the only option is reverse")
         return Weight(value, option == "reverse")
 
     return Argument(
@@ -64,7 +72,7 @@ def weight(low: int, high: int) -> Argument[Weight]:
 # -- vrrp_script -----------------------------------------------------------------------------------------------------
 
 LONGEST_INTERVAL_S: Final = 4294.0
-"""Longest interval of a script: 32 bits of microseconds."""
+"""Maximum interval of a script: 32 bits of microseconds."""
 SHORTEST_INTERVAL_S: Final = 0.001
 
 
@@ -72,47 +80,58 @@ def _interval(what: str) -> Argument[float]:
     """A time that keepalived before 2.3 reads as whole seconds; 0 means 1."""
 
     def read(cursor: Cursor) -> float:
-        if cursor.peek()[:1].isdecimal() and cursor.peek()[-1].isalpha():  # a unit: keepalived takes `10s` for 10
+        if cursor.peek()[:1].isdecimal() and cursor.peek()[-1].isalpha():  # keepalived reads `10s` as 10
             value = float(cursor.integer(0, int(LONGEST_INTERVAL_S), what))
         else:
             value = cursor.seconds(0, LONGEST_INTERVAL_S, what)
         if value == 0:
-            cursor.warn(f"{what} of 0: 1 s is used, as in keepalived", f"write {cursor.statement.keyword} 1")
+            cursor.warn(f"{what} of 0 is not allowed: 1 s is used, as in keepalived", f"write {cursor.statement.keyword} 1")
             return 1.0
         if not value.is_integer():
-            cursor.report(Severity.NOTE, f"keepalived before 2.3 takes {value:g} for {int(value) or 1} s")
+            cursor.report(Severity.NOTE, f"keepalived before 2.3 reads {value:g} as {int(value) or 1} s")
         return max(SHORTEST_INTERVAL_S, value)
 
     return Argument(read, "N", "s", f"0..{LONGEST_INTERVAL_S:g}")
 
 
-_COUNT: Final = integer(1, 2**31 - 1, "a count of results")
-SCRIPT: Final = Keyword("script", script(identity=False), "the command; in quotes if it has arguments")
-TIMEOUT: Final = Keyword("timeout", _interval("a time limit"), "time limit of a run", default_text="that of `interval`")
-USER: Final = Keyword("user", user(), "user and group of the command", default_text="that of `script_user`")
+_COUNT: Final = integer(1, 2**31 - 1, "a number of results")
+SCRIPT: Final = Keyword(
+    "script", script(identity=False), "command that the tracker runs, quoted if it has arguments; exit status 0 means success"
+)
+TIMEOUT: Final = Keyword(
+    "timeout", _interval("a timeout"), "time after which a run of the script fails", default_text="the value of `interval`"
+)
+USER: Final = Keyword("user", user(), "user and group that the tracker script runs as", default_text="the value of `script_user`")
 VRRP_SCRIPT: Final = Block(
     "vrrp_script",
     (
         SCRIPT,
-        Keyword("interval", _interval("an interval"), "seconds between the starts of two runs", target="interval_s"),
+        Keyword(
+            "interval", _interval("an interval"), "interval between the starts of two runs of the script", target="interval_s"
+        ),
         TIMEOUT,
         Keyword(
             "weight",
             weight(-MAX_WEIGHT, MAX_WEIGHT),
-            "added to the priority; 0: failing means FAULT",
+            f"effect on a tracking instance; {weight_help('the script succeeds', 'it fails')}",
             default=Weight(0),
             merge=lambda former, latter, _: Weight(latter.value, former.reverse or latter.reverse),  # as in keepalived
         ),
-        Keyword("rise", _COUNT, "successes in a row that end a failure", resets=True),
-        Keyword("fall", _COUNT, "failures in a row that count", resets=True),
+        Keyword("rise", _COUNT, "number of consecutive successes after which a failed script is considered up", resets=True),
+        Keyword("fall", _COUNT, "number of consecutive failures after which the script is considered failed", resets=True),
         USER,
-        Keyword("init_fail", flag(), "failed until the first success"),
+        Keyword("init_fail", flag(), "consider the script failed at startup, until it has succeeded"),
     ),
     (VrrpScript,),
     header=read_name,
     syntax="NAME",
 )
-SCRIPTS: Final[Keyword[Any]] = Keyword("vrrp_script", in_braces(VRRP_SCRIPT), "a command that is tracked", again=Again.EACH)
+SCRIPTS: Final[Keyword[Any]] = Keyword(
+    "vrrp_script",
+    in_braces(VRRP_SCRIPT),
+    "command that runs periodically, and whose result instances track with `track_script`",
+    again=Again.EACH,
+)
 
 # -- track_file ------------------------------------------------------------------------------------------------------
 
@@ -132,23 +151,35 @@ def _init_file(cursor: Cursor) -> InitFile:
             continue
         value = cursor.integer(-(2**31), 2**31 - 1, "a number or 'overwrite'", lenient=False)
         if abs(value) > MAX_NUMBER_WEIGHT:
-            cursor.warn(f"{value} is outside of the sensible range", f"a priority changes by at most {MAX_NUMBER_WEIGHT}")
+            cursor.warn(
+                f"init_file value {value} is outside the useful range", f"a priority changes by at most {MAX_NUMBER_WEIGHT}"
+            )
     return InitFile(value, overwrite)
 
 
-FILE: Final = Keyword("file", text("a file"), "the file with the number", target="path", again=Again.FIRST)
+FILE: Final = Keyword(
+    "file", text("a file"), "path of the tracked file, which contains one number", target="path", again=Again.FIRST
+)
 FILE_WEIGHT: Final = Keyword(
     "weight",
     weight(-MAX_NUMBER_WEIGHT, MAX_NUMBER_WEIGHT),
-    "what the number is multiplied by; 0: any number but 0 means FAULT",
+    "multiplier for the number in the file; the product is added to the priority; 0: any non-zero number causes FAULT; "
+    "`reverse` inverts the effect",
     default=Weight(1),
     again=Again.FIRST,
 )
 INIT_FILE: Final = Keyword(
-    "init_file", Argument(_init_file, "[N] [overwrite]"), "number to write at a start if the file is missing, or always"
+    "init_file",
+    Argument(_init_file, "[N] [overwrite]"),
+    "number to write to the tracked file at startup if the file is missing; `overwrite`: also if it exists",
 )
 TRACK_FILE: Final = Block("track_file", (FILE, FILE_WEIGHT, INIT_FILE), (TrackFile,), header=read_name, syntax="NAME")
-TRACKED_FILES: Final[Keyword[Any]] = Keyword("track_file", in_braces(TRACK_FILE), "a file that is tracked", again=Again.EACH)
+TRACKED_FILES: Final[Keyword[Any]] = Keyword(
+    "track_file",
+    in_braces(TRACK_FILE),
+    "file with a number that changes a VRRP priority (`track_file`) or a real server's weight (FILE_CHECK)",
+    again=Again.EACH,
+)
 OLD_TRACKED_FILES: Final[Keyword[Any]] = Keyword(
     "vrrp_track_file",
     in_braces(TRACK_FILE),
@@ -169,38 +200,50 @@ class Command(msgspec.Struct, frozen=True):
 
 
 def _command(cursor: Cursor) -> Command:
-    name = cursor.word("the name of a process")
+    name = cursor.word("a process name")
     return Command(name, tuple(map(str, cursor.rest())))
 
 
 def _match(cursor: Cursor) -> ParameterMatch:
     if not cursor.more():
         return ParameterMatch.EXACT
-    return ParameterMatch(cursor.choice(("initial", "partial"), "a kind of comparison"))
+    return ParameterMatch(cursor.choice(("initial", "partial"), "a match mode"))
 
 
 _DELAY: Final = seconds(0.000001, 3600, "a delay")
 COMMAND: Final = Keyword(
-    "process", Argument(_command, "NAME [PARAMETER …]"), "name of the processes, and parameters", again=Again.FIRST
+    "process",
+    Argument(_command, "NAME [PARAMETER …]"),
+    "name of the tracked processes, and optionally their parameters",
+    again=Again.FIRST,
 )
 MATCH: Final = Keyword(
     "param_match",
     Argument(_match, "[initial|partial]"),
-    "how parameters are compared",
-    default_text="all equal, if any are named",
+    "comparison of a process's parameters; `partial`: they start with the given ones; `initial`: as `partial`, but the "
+    "last given one may be a prefix; no value: exact match",
+    default_text="exact match, if parameters are given",
 )
-QUORUM: Final = Keyword("quorum", integer(1, MAX_QUORUM, "a count of processes"), "processes that are needed")
+QUORUM: Final = Keyword(
+    "quorum", integer(1, MAX_QUORUM, "a number of processes"), "minimum number of matching processes that must be running"
+)
 QUORUM_MAX: Final = Keyword(
     "quorum_max",
     msgspec.structs.replace(
-        integer(0, MAX_QUORUM, "a count of processes"), written=lambda most: "no limit" if most == MAX_QUORUM else str(most)
+        integer(0, MAX_QUORUM, "a number of processes"), written=lambda most: "no limit" if most == MAX_QUORUM else str(most)
     ),
-    "processes that are allowed; 0: none may run",
+    "maximum number of matching processes that may be running; 0: none may run",
 )
-DELAY: Final = Keyword("delay", _DELAY, "both delays")
-FORK_DELAY: Final = Keyword("fork_delay", _DELAY, "wait after a process began", target="fork_delay_s")
-TERMINATE_DELAY: Final = Keyword("terminate_delay", _DELAY, "wait after a process ended", target="terminate_delay_s")
-FULL_COMMAND: Final = Keyword("full_command", flag(), "compare with the first word of the command line, not with the short name")
+DELAY: Final = Keyword("delay", _DELAY, "default for both `fork_delay` and `terminate_delay`")
+FORK_DELAY: Final = Keyword(
+    "fork_delay", _DELAY, "delay before the start of a tracked process takes effect", target="fork_delay_s"
+)
+TERMINATE_DELAY: Final = Keyword(
+    "terminate_delay", _DELAY, "delay before the exit of a tracked process takes effect", target="terminate_delay_s"
+)
+FULL_COMMAND: Final = Keyword(
+    "full_command", flag(), "match the process name against the first word of the command line instead of the short name (comm)"
+)
 TRACK_PROCESS: Final = Block(
     "vrrp_track_process",
     (
@@ -209,7 +252,7 @@ TRACK_PROCESS: Final = Block(
         Keyword(
             "weight",
             weight(-MAX_NUMBER_WEIGHT, MAX_NUMBER_WEIGHT),
-            "added to the priority; 0: no quorum means FAULT",
+            f"effect on a tracking instance; {weight_help('the processes have quorum', 'they have none')}",
             default=Weight(0),
             again=Again.FIRST,
         ),
@@ -225,5 +268,8 @@ TRACK_PROCESS: Final = Block(
     syntax="NAME",
 )
 TRACKED_PROCESSES: Final[Keyword[Any]] = Keyword(
-    "vrrp_track_process", in_braces(TRACK_PROCESS), "processes that are tracked", again=Again.EACH
+    "vrrp_track_process",
+    in_braces(TRACK_PROCESS),
+    "processes whose presence instances track with `track_process`",
+    again=Again.EACH,
 )

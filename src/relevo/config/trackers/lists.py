@@ -1,10 +1,10 @@
-"""The ``track_…`` lists of instances and sync groups, one source a line.
+"""The ``track_…`` lists of instances and sync groups, with one tracker per line.
 
 ::
 
     track_interface {
         eth1 weight -20
-        eth2                             # without a weight its loss means FAULT
+        eth2                             # without a weight its failure causes FAULT
     }
     track_script {
         haproxy weight 20 reverse
@@ -13,7 +13,7 @@
         192.0.2.80 80 weight -50
     }
 
-A line without a weight has that of the source's declaration.
+A line without a weight uses the weight of the tracker's declaration.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _OPTIONS: Final = ("weight", "reverse", "noreverse")
 
 
 class Reference(msgspec.Struct, frozen=True):
-    """A line; what it does not say is ``None``. ``name`` is that of the source, or the words that mean a virtual server."""
+    """One line of a list; omitted options are ``None``. ``name`` identifies the tracker or virtual server."""
 
     name: str
     weight: int | None = None
@@ -42,13 +42,13 @@ class Reference(msgspec.Struct, frozen=True):
 
 
 def _service(line: Cursor, expected: str) -> str:
-    """Read the words that stand after ``virtual_server`` too: ``ADDRESS [PORT [PROTOCOL]]``, ``fwmark N`` or ``group NAME``."""
+    """Read a virtual server's identifier: ``ADDRESS [PORT [PROTOCOL]]``, ``fwmark N`` or ``group NAME``."""
     words: list[str] = []
     while line.more() and line.peek() not in _OPTIONS:
         words.append(line.word())
     if not words:
-        raise line.reject("a virtual server is missing", "write ADDRESS PORT, fwmark N or group NAME", word=1)
-    with suppress(ValueError):  # "fwmark" and "group" are no addresses
+        raise line.reject("the line does not specify a virtual server", "write ADDRESS PORT, fwmark N or group NAME", word=1)
+    with suppress(ValueError):  # "fwmark" and "group" are not addresses
         words[0] = canonical_address(words[0])
     return " ".join((*words[:2], *(protocol.upper() for protocol in words[2:])))
 
@@ -56,13 +56,13 @@ def _service(line: Cursor, expected: str) -> str:
 def _reference(line: Cursor, expected: str, largest: int, read_name: Callable[[Cursor, str], str]) -> Reference:
     name, weight, reverse = read_name(line, expected), None, None
     while line.more():
-        option = line.choice(_OPTIONS, f"an option of {expected}: left out")
+        option = line.choice(_OPTIONS, "a tracking option (the line is ignored)")
         if option == "weight":
             weight = _weight(line, largest)
             continue
         reverse = option == "reverse"
         if weight is None and reverse:
-            message = "'reverse' without a weight before it: keepalived leaves the line out"
+            message = "'reverse' has no weight before it: keepalived ignores the line"
             line.warn(message, f"write {name} weight N reverse")
     return Reference(name, weight, reverse)
 
@@ -72,11 +72,11 @@ def _weight(line: Cursor, largest: int) -> int | None:
     try:
         weight = line.integer(-MAX_NUMBER_WEIGHT, MAX_NUMBER_WEIGHT, "a weight", words=True)
     except Rejected:
-        line.warn("the weight is left out, as in keepalived", f"write -{largest}..{largest}")
+        line.warn("the weight is ignored, as in keepalived", f"use a weight in -{largest}..{largest}")
         return None
     if abs(weight) > largest:
         weight = max(-largest, min(largest, weight))
-        line.warn(f"a weight is at most {largest} either way: {weight} is used", f"write weight {weight}")
+        line.warn(f"the weight is outside -{largest}..{largest}: {weight} is used", f"write weight {weight}")
     return weight
 
 
@@ -92,29 +92,42 @@ def _references(
 
 TRACKS: Final[dict[TrackerKind, Keyword[Any]]] = {
     TrackerKind.INTERFACE: Keyword(
-        "track_interface", _references("an interface"), "interfaces whose loss means FAULT or a lower priority", again=Again.JOIN
+        "track_interface",
+        _references("an interface"),
+        "interfaces to track: a link that is down causes FAULT or, with a weight, changes the priority",
+        again=Again.JOIN,
     ),
     TrackerKind.SCRIPT: Keyword(
-        "track_script", _references("a vrrp_script"), "scripts whose failure means FAULT or a lower priority", again=Again.JOIN
+        "track_script",
+        _references("a vrrp_script"),
+        "vrrp_script names to track: a failed script causes FAULT or, with a weight, changes the priority",
+        again=Again.JOIN,
     ),
     TrackerKind.FILE: Keyword(
-        "track_file", _references("a track_file", MAX_NUMBER_WEIGHT), "files whose number changes the priority", again=Again.JOIN
+        "track_file",
+        _references("a track_file", MAX_NUMBER_WEIGHT),
+        "track_file names to track: the number in the file times the weight is added to the priority; with weight 0, "
+        "any non-zero number causes FAULT",
+        again=Again.JOIN,
     ),
     TrackerKind.PROCESS: Keyword(
         "track_process",
         _references("a vrrp_track_process", MAX_NUMBER_WEIGHT),
-        "processes whose end means FAULT or a lower priority",
+        "vrrp_track_process names to track: missing processes cause FAULT or, with a weight, change the priority",
         again=Again.JOIN,
     ),
     TrackerKind.BFD: Keyword(
-        "track_bfd", _references("a bfd_instance"), "BFD sessions whose loss means FAULT or a lower priority", again=Again.JOIN
+        "track_bfd",
+        _references("a bfd_instance"),
+        "bfd_instance names to track: a session that is down causes FAULT or, with a weight, changes the priority",
+        again=Again.JOIN,
     ),
     TrackerKind.SERVICE: Keyword(
         "track_virtual_server",
         _references("a virtual server", syntax="ADDRESS PORT|fwmark N|group NAME", read_name=_service),
-        "virtual servers whose loss of quorum means FAULT or a lower priority",
+        "virtual servers to track: loss of quorum causes FAULT or, with a weight, changes the priority",
         again=Again.JOIN,
         since=OURS,
     ),
 }
-"""The list of each kind of source."""
+"""The list keyword for each kind of tracker."""

@@ -1,7 +1,7 @@
-"""Resolves the lines of the ``track_…`` lists to the sources that they name: interfaces, declared trackers and virtual servers.
+"""Resolves the lines of the ``track_…`` lists to interfaces, declared trackers and virtual servers.
 
-A line may name a source that does not exist, or the same source twice; such a line is left out with a finding. A line without a
-weight gets the weight of the source's declaration. Whether that weight counts for an instance is decided in ``tracked``.
+A line with an unknown or duplicate name is reported and skipped. A line without a weight gets the weight of the declaration.
+``instance_trackers`` decides whether that weight applies to an instance.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _DECLARED_BY: Final = {
 
 
 class Line(msgspec.Struct, frozen=True):
-    """A source that is ``tracked``, and the statement ``at`` which the list ``keyword`` names it."""
+    """A resolved tracker, with the statement (``at``) and the list (``keyword``) that refer to it."""
 
     tracked: Tracked
     at: Statement
@@ -60,18 +60,18 @@ class Sources:
                 for tracked in self._resolve(kind, entry, fields):
                     line = Line(tracked, entry.at, row.name)
                     if lines.setdefault((kind, tracked.name), line) is not line:
-                        message = f"{tracked.name} is tracked already: the first line counts, in keepalived too"
+                        message = f"{tracked.name} is already tracked: this line is ignored, as in keepalived"
                         line.warn(fields, message, "remove one of the two")
         return list(lines.values())
 
     def _resolve(self, kind: TrackerKind, entry: Located[Reference], fields: Fields) -> list[Tracked]:
-        """Return what a line names: one source, or each virtual server that has the address."""
+        """Resolve a line to one tracker, or to each virtual server that has the address."""
         reference = entry.value
         if kind is TrackerKind.SERVICE:
             names = self._service_names.get(reference.name, [])
             if not names:
                 message = f"virtual server '{reference.name}' does not exist: ignored"
-                hint = "write what follows virtual_server in its own line"
+                hint = "use the address and port, fwmark or group of a virtual_server line"
                 fields.findings.add(Severity.ERROR, entry.at.place(1), message, hint, TRACKS[kind].name)
             return [Tracked(kind, name, reference.weight or 0, bool(reference.reverse)) for name in names]
         declared = Weight(0) if kind is TrackerKind.INTERFACE else self._declared_weight(kind, entry, fields)
@@ -89,13 +89,13 @@ class Sources:
             message = f"{keyword} '{name}' is not declared: ignored, as in keepalived"
             fields.findings.add(Severity.ERROR, place, message, f"declare it: {_DECLARED_BY[kind]} {name} {{ … }}", keyword)
         elif self._declared.follows(kind, name, fields.cursor.statement):
-            message = f"{keyword} '{name}' is declared further below: it counts here, keepalived ignores this line"
-            fields.findings.add(Severity.WARNING, place, message, "move the declaration above", keyword)
+            message = f"{keyword} '{name}' is declared after this line: Relevo tracks it, but keepalived ignores this line"
+            fields.findings.add(Severity.WARNING, place, message, "move the declaration before this block", keyword)
         return weight
 
     @cached_property
     def _service_names(self) -> dict[str, list[str]]:
-        """The names of the virtual servers by each way to refer to them: an address may stand without port and protocol."""
+        """The names of the virtual servers, keyed by every form of reference. The port and protocol are optional."""
         names: dict[str, list[str]] = {}
         for service in self._services:
             address, port = service.endpoint.address, service.endpoint.port

@@ -1,4 +1,4 @@
-"""Whether a master takes packets for its addresses (RFC 9568 §6.1, "Accept_Mode").
+"""Accept mode: whether a master accepts packets addressed to its VIPs (RFC 9568 §6.1, "Accept_Mode").
 
 ::
 
@@ -10,8 +10,8 @@
         no_accept
     }
 
-Without accept mode the node has the addresses, and rules of nftables drop what is sent to them, except what neighbour discovery
-needs. An owner always takes packets: the addresses are its own.
+Without accept mode the node still has the VIPs, but nftables rules drop all packets to them except neighbour discovery. The
+address owner always accepts packets.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from relevo.config.text.diagnostics import Severity
 from relevo.model.vrrp import PRIORITY_OWNER
 
 TABLE_WITHOUT_NAME: Final = "keepalived"
-"""Table of a line ``nftables`` that names none, as in keepalived."""
+"""The table of an ``nftables`` line without a name, as in keepalived."""
 
 
 def _table(cursor: Cursor) -> str:
@@ -35,24 +35,35 @@ def _table(cursor: Cursor) -> str:
 
 
 GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("nftables", Argument(_table, "[TABLE]"), "nftables table of no_accept", target="table"),
-    Keyword("nftables_priority", integer(-(2**31), 2**31 - 1, "a priority"), "priority of its chains", target="priority"),
-    Keyword("nftables_counters", flag(), "its rules count packets", target="counters"),
+    Keyword("nftables", Argument(_table, "[TABLE]"), "nftables table for the rules that implement `no_accept`", target="table"),
+    Keyword(
+        "nftables_priority",
+        integer(-(2**31), 2**31 - 1, "a priority"),
+        "priority of the nftables chains that implement `no_accept`",
+        target="priority",
+    ),
+    Keyword(
+        "nftables_counters", flag(), "add packet counters to the nftables rules that implement `no_accept`", target="counters"
+    ),
 )
-ACCEPT: Final = Keyword("accept", flag(), "take packets for the addresses as master", default_text="{}; off in strict mode")
+ACCEPT: Final = Keyword(
+    "accept", flag(), "as master, accept packets addressed to the VIPs", default_text="{}; off in strict mode"
+)
 INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
     ACCEPT,
-    Keyword("no_accept", flag(value=False), "drop packets for the addresses, unless the priority is 255", sets="accept"),
+    Keyword(
+        "no_accept", flag(value=False), "as master, drop packets addressed to the VIPs, unless the priority is 255", sets="accept"
+    ),
 )
 
 
 def accepts(fields: Fields, priority: int, version: int, *, strict: bool) -> bool:
-    """Return whether a master takes packets for its addresses."""
+    """Return whether a master accepts packets addressed to its VIPs."""
     if priority == PRIORITY_OWNER:
         return True
     accept = fields.given(ACCEPT, default_of(fields.block, ACCEPT) and not strict)
     if accept and strict and version == 2:
-        message = "VRRPv2 has no accept mode: in strict mode packets for the addresses are dropped"
+        message = "VRRPv2 has no accept mode: in strict mode, packets to the VIPs are dropped"
         fields.report(Severity.WARNING, ACCEPT.key, message, "write version 3")
         return False
     return accept

@@ -1,4 +1,4 @@
-"""Parses the lines of ``virtual_ipaddress`` and ``static_ipaddress``: an address, and options in the words of ip-address(8).
+"""Parses the lines of ``virtual_ipaddress`` and ``static_ipaddress``: an address, and options in the syntax of ip-address(8).
 
 ::
 
@@ -9,8 +9,8 @@
 
 The options come in any order. They are first collected as ``_Options``, and then checked against the address.
 
-keepalived leaves the whole address out for a label that is too long, and for an invalid broadcast address. Here the address
-is used without the wrong option, because a missing address does more harm.
+keepalived ignores the whole address if its label is too long or its broadcast address is invalid. Relevo ignores only the
+invalid option, because a missing address does more harm.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ SCOPES: Final = {"global": 0, "site": 200, "link": 253, "host": 254, "nowhere": 
 _SCOPE_NAMES: Final = {number: name for name, number in SCOPES.items()}
 
 OWN_LINK: Final = "use_vmac"
-"""The option that asks for a macvlan. ``placed`` removes it when the address has got its interface."""
+"""The option that requests a macvlan. ``placed`` removes it once the address has an interface."""
 _NO_TRACK: Final = "no_track"
 _IPV6_FLAGS: Final = ("home", "mngtmpaddr")
 _FLAGS: Final = (*_IPV6_FLAGS, "noprefixroute", "autojoin", OWN_LINK, _NO_TRACK)
 _NO_EFFECT: Final = {
     "-nodad": "IPv6 addresses are always added without duplicate address detection",
-    "track_group": "what another program removes is put back",
+    "track_group": "Relevo restores addresses that another program removes",
 }
 
 
@@ -54,14 +54,14 @@ class _Options(msgspec.Struct):
 
 
 def address_lines(cursor: Cursor) -> tuple[Located[VirtualAddress], ...]:
-    """Read a block of addresses, one a line."""
+    """Read a block with one address per line."""
     return usable_entries(cursor, _address_line)
 
 
 STATIC_ADDRESSES: Final = Keyword(
     "static_ipaddress",
     listing(address_lines, "{ ADDRESS … }"),
-    "addresses that this node has while the daemon runs",
+    "addresses that are configured on this node while the daemon runs, whatever the VRRP state",
     again=Again.JOIN,
 )
 
@@ -72,7 +72,7 @@ def placed(address: VirtualAddress, device: str) -> VirtualAddress:
     return msgspec.structs.replace(address, device=device, options=options)
 
 
-# -- the address, and what its options mean for it -----------------------------------------------------------------------
+# -- the address, and the effect of its options --------------------------------------------------------------------------
 
 
 def _address_line(cursor: Cursor) -> VirtualAddress:
@@ -99,19 +99,19 @@ def _address_line(cursor: Cursor) -> VirtualAddress:
 
 
 def _prefix_length(cursor: Cursor, address: str, text: str | None) -> int:
-    """Return the length in ``text``, which stood behind the slash; without a slash, that of a single address."""
+    """Return the prefix length in ``text``, the part after the slash. Without a slash, return that of a single address."""
     longest = 128 if ":" in address else 32
     if text is None:
         return longest
     if is_decimal(text, longest):
         return int(text)
     if not text:
-        cursor.warn(f"'/' without a length: /{longest} is used; keepalived takes it for /0", f"write /{longest}")
+        cursor.warn(f"missing prefix length after '/': /{longest} is used, whereas keepalived uses /0", f"write /{longest}")
         return longest
     leading_digits = text.removesuffix(text.lstrip("0123456789"))  # "24" of "24;"
     length = int(leading_digits) if is_decimal(leading_digits, longest) else longest
-    message = f"'/{text}' is not a prefix length: /{length} is used, as in keepalived"
-    cursor.report(Severity.ERROR, message, f"a prefix length lies in 0..{longest}; netmasks are not understood")
+    message = f"invalid prefix length '/{text}': /{length} is used, as in keepalived"
+    cursor.report(Severity.ERROR, message, f"use a length in 0..{longest}; netmasks are not supported")
     return length
 
 
@@ -119,10 +119,10 @@ def _drop_options_of_other_version(cursor: Cursor, options: _Options, *, ipv6: b
     if not ipv6:
         for flag in options.flags:
             if flag in _IPV6_FLAGS:
-                cursor.warn(f"'{flag}' is for IPv6: ignored", "remove the word", word=1)
+                cursor.warn(f"'{flag}' applies only to IPv6: ignored", "remove the option", word=1)
         options.flags = tuple(flag for flag in options.flags if flag not in _IPV6_FLAGS)
     elif options.label or options.scope or options.broadcast:
-        cursor.warn("label, scope and broadcast are for IPv4: ignored", "write the address and dev alone", word=1)
+        cursor.warn("label, scope and broadcast apply only to IPv4: ignored", "remove these options", word=1)
         options.label = options.scope = options.broadcast = ""
 
 
@@ -131,8 +131,8 @@ def _peer(cursor: Cursor, address: str, text: str) -> tuple[str, int]:
     literal, slash, length = text.partition("/")
     peer = cursor.as_address(literal, "a peer's address", shown=text)
     if (":" in peer) != (":" in address):
-        message = f"peer {peer} is of another IP version than {address}: the address is left out"
-        raise cursor.reject(message, "name one of that version")
+        message = f"peer {peer} and {address} have different IP versions: the address is ignored"
+        raise cursor.reject(message, "use a peer of the same IP version")
     return peer, _prefix_length(cursor, peer, length if slash else None)
 
 
@@ -141,14 +141,14 @@ def _broadcast(cursor: Cursor, address: str, prefix_length: int, written: str) -
     if not written:
         return ""
     if written not in ("+", "-"):
-        expected = "a broadcast address: the address has none; keepalived leaves the address out"
-        ipv4_text = "" if ":" in written else written  # IPv6 has no broadcast: such an address is refused as invalid
+        expected = "a broadcast address (Relevo ignores the option, keepalived the whole address)"
+        ipv4_text = "" if ":" in written else written  # IPv6 has no broadcast, so the address is rejected as invalid
         try:
             return cursor.as_address(ipv4_text, expected, shown=written)
         except Rejected:
             return ""
     if prefix_length > 30:  # a /31 has two hosts and nothing else (RFC 3021)
-        message = f"a /{prefix_length} is too long for a broadcast address: there is none"
+        message = f"a /{prefix_length} has no broadcast address: the option is ignored"
         cursor.warn(message, "write a prefix length up to 30", word=1)
         return ""
     from ipaddress import IPv4Interface  # imported late: most files leave this to the kernel
@@ -160,20 +160,20 @@ def _broadcast(cursor: Cursor, address: str, prefix_length: int, written: str) -
 def _is_deprecated(cursor: Cursor, address: str, prefix_length: int, lifetime: str) -> bool:
     """Whether the address is deprecated: by ``preferred_lft 0``, or by default for an IPv6 /128, as in keepalived.
 
-    The node's own connections avoid a deprecated source (RFC 6724 §5, rule 3), and so survive when the address moves.
+    The node's outgoing connections avoid a deprecated source address (RFC 6724 §5, rule 3), so they survive when it moves.
     """
     if not lifetime:
         return ":" in address and prefix_length == 128
     if ":" not in address:
-        cursor.warn("preferred_lft is for IPv6: ignored", "remove it", word=1)
+        cursor.warn("preferred_lft applies only to IPv6: ignored", "remove the option", word=1)
         return False
     if lifetime not in ("0", "forever"):
-        message = f"preferred_lft {lifetime}: an address that follows the master has no age: 'forever' is used"
+        message = f"preferred_lft {lifetime} is not supported because a VIP does not expire: 'forever' is used"
         cursor.warn(message, "write 0 or forever", word=1)
     return lifetime == "0"
 
 
-# -- the options as they are written -------------------------------------------------------------------------------------
+# -- parsing the options -------------------------------------------------------------------------------------------------
 
 
 def _read_options(cursor: Cursor) -> _Options:
@@ -187,22 +187,24 @@ def _read_options(cursor: Cursor) -> _Options:
             if check is not None:
                 value = check(cursor, value)
             if values.setdefault(field, value) != value and value:
-                cursor.warn(f"'{word}' is given already: the first one counts", "remove one of the two")
+                cursor.warn(f"duplicate option '{word}': the first value is used", "remove one of the two")
         elif word in _FLAGS:
             flags.append(word)
         elif word in _NO_EFFECT:
             if word == "track_group":
                 cursor.value_of(word, "a group")
-            cursor.report(Severity.NOTE, f"'{word}' has no effect here: {_NO_EFFECT[word]}")
+            cursor.report(Severity.NOTE, f"'{word}' has no effect in Relevo: {_NO_EFFECT[word]}")
         else:
-            cursor.warn(f"unknown address option '{word}': ignored", "after the address: dev IF, label NAME, scope S, brd A")
+            cursor.warn(
+                f"unknown address option '{word}': ignored", "valid options include dev IF, label NAME, scope S and brd A"
+            )
     return _Options(**values, flags=tuple(dict.fromkeys(flags)))
 
 
 def _label(cursor: Cursor, word: str) -> str:
     if len(word.encode()) <= MAX_INTERFACE_NAME:
         return word
-    message = f"label '{word}' is too long: the address has none; keepalived leaves the address out"
+    message = f"label '{word}' is too long: Relevo ignores the label, keepalived the whole address"
     cursor.warn(message, f"a label has at most {MAX_INTERFACE_NAME} characters")
     return ""
 
@@ -212,19 +214,19 @@ def _scope(cursor: Cursor, word: str) -> str:
         return word
     if is_decimal(word, 255):
         return _SCOPE_NAMES.get(int(word), str(int(word)))
-    cursor.report(Severity.ERROR, f"'{word}' is not a scope: ignored", f"one of {' '.join(SCOPES)}, or a number up to 255")
+    cursor.report(Severity.ERROR, f"invalid scope '{word}': ignored", f"one of {' '.join(SCOPES)}, or a number up to 255")
     return ""
 
 
 def _lifetime(cursor: Cursor, word: str) -> str:
     if word == "forever" or is_decimal(word, MAX_UINT):
         return word
-    cursor.report(Severity.ERROR, f"'{word}' is not a lifetime: ignored", "write 0 or forever")
+    cursor.report(Severity.ERROR, f"invalid lifetime '{word}': ignored", "write 0 or forever")
     return ""
 
 
 _WITH_VALUE: Final[dict[str, tuple[str, str, Callable[[Cursor, str], str] | None]]] = {
-    # word: its field of ``_Options``, its value as messages describe it, and the check of the value
+    # option: its field of ``_Options``, the description of its value in messages, and its validator
     "dev": ("device", "an interface", Cursor.as_interface),
     "label": ("label", "a label", _label),
     "scope": ("scope", "a scope", _scope),

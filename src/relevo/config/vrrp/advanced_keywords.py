@@ -11,7 +11,7 @@
         notify_master_rx_lower_pri /usr/local/bin/attach-address.sh
     }
 
-``DEFAULTS`` become a part of ``global_defs``, and ``INSTANCE_ROWS`` of ``vrrp_instance``. A row has a name if other code reads it.
+``DEFAULTS`` belong to ``global_defs``, and ``INSTANCE_ROWS`` to ``vrrp_instance``. A keyword has a constant if other code reads it.
 """
 
 from __future__ import annotations
@@ -34,15 +34,19 @@ def _dynamic_interfaces(cursor: Cursor) -> str:
 
 
 def _backup_after_stall(cursor: Cursor) -> bool:
-    """Read a switch, behind which keepalived takes an optional priority."""
+    """Read a flag with keepalived's optional priority argument."""
     if cursor.more():
         cursor.integer(1, 254, "a priority")
-        cursor.report(Severity.NOTE, "the priority has no effect here: the instance is backup with its own", "remove it")
+        cursor.report(
+            Severity.NOTE,
+            "the priority argument has no effect in Relevo: the instance becomes backup with its normal priority",
+            "remove the argument",
+        )
     return True
 
 
 def _old_checksum(cursor: Cursor) -> bool:
-    """Read a switch that ``never`` turns off."""
+    """Read a flag that the argument ``never`` turns off."""
     return not (cursor.more() and cursor.choice(("never",), "an option"))
 
 
@@ -51,23 +55,27 @@ def _optional_script(cursor: Cursor) -> Script | None:
 
 
 _STALL: Final = Argument(_backup_after_stall, "[N]")
-VRF: Final = Keyword("vrf", interface(), "interface of the VRF that adverts are in, instead of `interface`", default_text="none")
-NO_ADDRESSES: Final = Keyword("no_virtual_ipaddress", flag(), "the instance has no addresses on purpose")
-NATIVE_IPV6: Final = Keyword("native_ipv6", flag(), "adverts over IPv6, unless IPv4 addresses stand above it; deprecated")
+VRF: Final = Keyword(
+    "vrf", interface(), "VRF interface in which adverts are sent and received, instead of `interface`", default_text="none"
+)
+NO_ADDRESSES: Final = Keyword("no_virtual_ipaddress", flag(), "declare that the instance intentionally has no VIPs")
+NATIVE_IPV6: Final = Keyword(
+    "native_ipv6", flag(), "deprecated: send adverts over IPv6, unless IPv4 VIPs are listed before this keyword"
+)
 
 DEFAULTS: Final[tuple[Keyword[Any], ...]] = (
     VRRP_STRICT,
-    Keyword("vrrp_owner_ignore_adverts", boolean(), "a node with priority 255 ignores adverts"),
-    Keyword("vrrp_startup_delay", seconds(0.001, 1_000_000, "a delay"), "wait so long at the start before taking over", target="vrrp_startup_delay_s", default_text="none"),
-    Keyword("vrrp_delay_after_boot", seconds(0.001, 1_000_000, "a delay"), "the same, counted from the machine's boot", target="vrrp_delay_after_boot_s", default_text="none"),
-    Keyword("log_unknown_vrids", flag(), "log adverts of other virtual routers"),
+    Keyword("vrrp_owner_ignore_adverts", boolean(), "default for `owner_ignore_adverts`: an address owner (priority 255) ignores adverts from other routers"),
+    Keyword("vrrp_startup_delay", seconds(0.001, 1_000_000, "a delay"), "time after the daemon starts during which no instance becomes master", target="vrrp_startup_delay_s", default_text="none"),
+    Keyword("vrrp_delay_after_boot", seconds(0.001, 1_000_000, "a delay"), "time after the host boots during which no instance becomes master", target="vrrp_delay_after_boot_s", default_text="none"),
+    Keyword("log_unknown_vrids", flag(), "log adverts whose virtual router ID (VRID) is not configured on this node"),
     *ACCEPT_DEFAULTS,
-    Keyword("vrrp_check_unicast_src", flag(), "accept unicast adverts from peers alone"),
-    unneeded("dynamic_interfaces", Argument(_dynamic_interfaces, "[allow_if_changes]"), "interfaces may come and go", "they always may"),
+    Keyword("vrrp_check_unicast_src", flag(), "default for `check_unicast_src`: accept unicast adverts only from the configured peers"),
+    unneeded("dynamic_interfaces", Argument(_dynamic_interfaces, "[allow_if_changes]"), "allow interfaces to be created and deleted at run time", "Relevo always allows this"),
 )  # fmt: skip
 
 PRIORITY_CHANGES: Final = Keyword(
-    "notify_priority_changes", boolean(), "changes of the effective priority go to the pipe", inherits=("global_defs.vrrp_notify_priority_changes",)
+    "notify_priority_changes", boolean(), "write changes of the effective priority to the notify FIFOs", inherits=("global_defs.vrrp_notify_priority_changes",)
 )  # fmt: skip
 
 INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
@@ -75,20 +83,20 @@ INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
     *ACCEPT_ROWS,
     NO_ADDRESSES,
     NATIVE_IPV6,
-    Keyword("unicast_ttl", integer(0, 255, "a time to live"), "time to live of unicast adverts"),
-    Keyword("unicast_fault_no_peer", flag(), "no unicast_peer means FAULT, not multicast"),
-    Keyword("owner_ignore_adverts", boolean(), "ignore adverts with priority 255", inherits=("global_defs.vrrp_owner_ignore_adverts",)),
-    Keyword("notify_master_rx_lower_pri", script(), "script run when a master receives an advert of lower priority", target="lower_priority", again=Again.FIRST),
+    Keyword("unicast_ttl", integer(0, 255, "a TTL"), "TTL or hop limit of unicast adverts"),
+    Keyword("unicast_fault_no_peer", flag(), "enter FAULT instead of falling back to multicast when the instance has no `unicast_peer`"),
+    Keyword("owner_ignore_adverts", boolean(), "if this node is the address owner (priority 255), ignore adverts from other routers", inherits=("global_defs.vrrp_owner_ignore_adverts",)),
+    Keyword("notify_master_rx_lower_pri", script(), "script to run when the master receives an advert with a lower priority", target="lower_priority", again=Again.FIRST),
     PRIORITY_CHANGES,
-    Keyword("notify_deleted", Argument(_optional_script, "[COMMAND [USER [GROUP]]]"), "script run when a reload removes the instance", target="deleted", again=Again.FIRST),
-    Keyword("check_unicast_src", boolean(), "accept unicast adverts from peers alone", inherits=("global_defs.vrrp_check_unicast_src",)),
-    Keyword("track_src_ip", flag(), "a missing source address means FAULT; with unicast or IPv6 it always does"),
-    Keyword("promote_secondaries", flag(), "the interface keeps the other addresses of a subnet, whoever removes the first"),
-    Keyword("timer_expired_backup", _STALL, "after a stall longer than backups wait, be backup", target="backup_after_stall"),
+    Keyword("notify_deleted", Argument(_optional_script, "[COMMAND [USER [GROUP]]]"), "script to run when a reload removes the instance", target="deleted", again=Again.FIRST),
+    Keyword("check_unicast_src", boolean(), "accept unicast adverts only from the addresses in `unicast_peer`", inherits=("global_defs.vrrp_check_unicast_src",)),
+    Keyword("track_src_ip", flag(), "enter FAULT when the source address of the adverts is missing; always enabled with unicast or IPv6"),
+    Keyword("promote_secondaries", flag(), "set the interface's promote_secondaries sysctl, so that removing a subnet's primary address keeps its other addresses"),
+    Keyword("timer_expired_backup", _STALL, "become backup after the master has stalled for longer than the backups wait for adverts", target="backup_after_stall"),
     Keyword(
         "thread_timer_expired", _STALL, "old spelling of timer_expired_backup", alias_of="timer_expired_backup",
         note="'thread_timer_expired' is the old spelling of 'timer_expired_backup'",
     ),
-    Keyword("old_unicast_checksum", Argument(_old_checksum, "[never]"), "unicast adverts as of keepalived before 1.3.7"),
+    Keyword("old_unicast_checksum", Argument(_old_checksum, "[never]"), "compute the checksum of unicast adverts as keepalived did before 1.3.7; `never`: do not"),
     VRF,
 )  # fmt: skip

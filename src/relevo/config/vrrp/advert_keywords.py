@@ -1,4 +1,4 @@
-"""How adverts are sent and read: rows of an instance, and of ``global_defs`` for all that say nothing themselves.
+"""The keywords for sending and receiving adverts: those of an instance, and their defaults in ``global_defs``.
 
 ::
 
@@ -14,7 +14,7 @@
         skip_check_adv_addr
     }
 
-``adverts.py`` says what becomes of them.
+``adverts.py`` validates the values.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ def _skip_check_adv_addr(cursor: Cursor) -> bool:
     """``on`` or ``off``; keepalived reads either as on."""
     value = cursor.boolean()
     if not value:
-        cursor.warn(f"'{cursor.statement.keyword} off' is off here, but on in keepalived", "remove the line")
+        cursor.warn(f"'{cursor.statement.keyword} off' means off in Relevo, but on in keepalived", "remove the line")
     return value
 
 
 def _skip_check_adv_addr_everywhere(cursor: Cursor) -> bool:
-    """The same for every instance: here keepalived reads no argument, so that any word but ``off`` is on."""
+    """Parse the global keyword. keepalived reads no argument for it, so any word other than a false value means on."""
     return _skip_check_adv_addr(cursor) if cursor.peek() in ("", *TRUE, *FALSE) else flag().read(cursor)
 
 
@@ -54,37 +54,44 @@ _TRANSPORT: Final = Argument(
 )
 
 GROUP4: Final = Keyword(
-    "vrrp_mcast_group4", multicast(4), "group of the adverts over IPv4", default=defaults_of(VrrpInstance)["multicast_group"]
+    "vrrp_mcast_group4", multicast(4), "multicast group of IPv4 adverts", default=defaults_of(VrrpInstance)["multicast_group"]
 )
-GROUP6: Final = Keyword("vrrp_mcast_group6", multicast(6), "group of the adverts over IPv6", default="ff02::12")
+GROUP6: Final = Keyword("vrrp_mcast_group6", multicast(6), "multicast group of IPv6 adverts", default="ff02::12")
 GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("vrrp_version", _VERSION, "version of instances without their own"),
+    Keyword("vrrp_version", _VERSION, "default VRRP version of the instances"),
     GROUP4,
     GROUP6,
-    Keyword("vrrp_transport", _TRANSPORT, "transport of the adverts", since=OURS),
-    Keyword("vrrp_down_timer_adverts", _DOWN_TIMER_ADVERTS, "missed adverts before takeover"),
-    Keyword("vrrp_lower_prio_no_advert", boolean(), "do not answer an advert of lower priority"),
-    Keyword("vrrp_higher_prio_send_advert", boolean(), "send one more advert before giving way"),
-    Keyword("vrrp_skip_check_adv_addr", Argument(_skip_check_adv_addr_everywhere, "[on|off]"), "skip the address list of a master already checked"),
-    Keyword("v3_checksum_as_v2", boolean(value=False), "VRRPv3 checksum over IPv4 without pseudo-header (RFC 9568, routers)"),
+    Keyword("vrrp_transport", _TRANSPORT, "transport of VRRP adverts; `ip`: IP protocol 112; `udp PORT`: UDP, which requires `unicast_src_ip` and `unicast_peer`", since=OURS),
+    Keyword("vrrp_down_timer_adverts", _DOWN_TIMER_ADVERTS, "number of missed adverts after which a backup takes over"),
+    Keyword("vrrp_lower_prio_no_advert", boolean(), "as master, send no immediate advert in reply to an advert with a lower priority"),
+    Keyword("vrrp_higher_prio_send_advert", boolean(), "as master, send a final advert before stepping down for a higher priority"),
+    Keyword("vrrp_skip_check_adv_addr", Argument(_skip_check_adv_addr_everywhere, "[on|off]"), "do not check the address list of an advert from the same master as the previous advert"),
+    Keyword("v3_checksum_as_v2", boolean(value=False), "compute the VRRPv3 checksum over IPv4 without the pseudo-header, as RFC 9568 and hardware routers do"),
 )  # fmt: skip
 
-VERSION: Final = Keyword("version", _VERSION, "VRRP version", inherits=("global_defs.vrrp_version",), again=Again.FIRST)
+VERSION: Final = Keyword(
+    "version",
+    _VERSION,
+    "VRRP version of the instance; IPv6 and sub-second advert intervals require version 3",
+    inherits=("global_defs.vrrp_version",),
+    again=Again.FIRST,
+)
 TRANSPORT: Final = Keyword(
-    "vrrp_transport", _TRANSPORT, "transport of the adverts", target="transport", inherits=("global_defs.vrrp_transport",), since=OURS
+    "vrrp_transport", _TRANSPORT, "transport of VRRP adverts; `ip`: IP protocol 112; `udp PORT`: UDP, which requires `unicast_src_ip` and "
+    "`unicast_peer`", target="transport", inherits=("global_defs.vrrp_transport",), since=OURS
 )  # fmt: skip
 INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
     VERSION,
     TRANSPORT,
-    Keyword("down_timer_adverts", _DOWN_TIMER_ADVERTS, "missed adverts before takeover", inherits=("global_defs.vrrp_down_timer_adverts",)),
-    Keyword("lower_prio_no_advert", boolean(), "do not answer an advert of lower priority", inherits=("global_defs.vrrp_lower_prio_no_advert",)),
-    Keyword("higher_prio_send_advert", boolean(), "send one more advert before giving way", inherits=("global_defs.vrrp_higher_prio_send_advert",)),
+    Keyword("down_timer_adverts", _DOWN_TIMER_ADVERTS, "number of missed adverts after which a backup takes over", inherits=("global_defs.vrrp_down_timer_adverts",)),
+    Keyword("lower_prio_no_advert", boolean(), "as master, send no immediate advert in reply to an advert with a lower priority", inherits=("global_defs.vrrp_lower_prio_no_advert",)),
+    Keyword("higher_prio_send_advert", boolean(), "as master, send a final advert before stepping down for a higher priority", inherits=("global_defs.vrrp_higher_prio_send_advert",)),
     Keyword(
-        "skip_check_adv_addr", Argument(_skip_check_adv_addr, "[on|off]"), "skip the address list of a master already checked",
+        "skip_check_adv_addr", Argument(_skip_check_adv_addr, "[on|off]"), "do not check the address list of an advert from the same master as the previous advert",
         inherits=("global_defs.vrrp_skip_check_adv_addr",),
     ),
     Keyword(
-        "v3_checksum_as_v2", boolean(value=False), "checksum without pseudo-header", target="checksum_with_pseudo_header",
+        "v3_checksum_as_v2", boolean(value=False), "compute the VRRPv3 checksum over IPv4 without the pseudo-header, as RFC 9568 and hardware routers do", target="checksum_with_pseudo_header",
         inherits=("global_defs.v3_checksum_as_v2",),
     ),
 )  # fmt: skip

@@ -15,9 +15,9 @@
         }
     }
 
-An advert is an IPv4 or an IPv6 packet, and can carry only addresses of that version; the first virtual address decides which. As
-in keepalived, an address or peer that does not fit is dropped by itself: that does less harm than dropping the instance. With
-``dual_stack`` such an address follows the master as an excluded one: the adverts stay those that keepalived sends for the file.
+An advert is an IPv4 or IPv6 packet and can carry only addresses of its own version, which the first VIP determines. As in
+keepalived, a VIP or peer of the other version is dropped, which does less harm than dropping the instance. With ``dual_stack``
+such a VIP follows the master as an excluded address, so the adverts remain identical to keepalived's for the same file.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ from relevo.model import VirtualAddress, VrrpInstance
 from relevo.model.vrrp import PeerLimits, is_link_local
 
 MAX_ADVERTISED: Final = 255
-"""Addresses in an advert: the count is one byte (RFC 9568 §5.2.5)."""
+"""Maximum number of addresses in an advert: the count is one byte (RFC 9568 §5.2.5)."""
 MAX_ADVERTISED_IPV6: Final = 89
-"""As many as fit into 1500 bytes, by keepalived's count. Peers compare the lists, so all must cut them at the same place."""
+"""The number that fits in 1500 bytes, as keepalived computes it. Peers compare the lists, so all must truncate them alike."""
 SHORTEST_S, LONGEST_S = 0.01, 40.95
-"""Advert intervals of version 3: twelve bits of hundredths of a second (RFC 9568 §5.2.7)."""
+"""The range of VRRPv3 advert intervals: twelve bits of centiseconds (RFC 9568 §5.2.7)."""
 
 Addresses = tuple[VirtualAddress, ...]
 
@@ -65,15 +65,15 @@ def addresses(fields: Fields) -> tuple[Addresses, Addresses]:
     advertised = tuple(address for address in listed if is_ipv6(address.address) is ipv6)
     others = tuple(address for address in listed if is_ipv6(address.address) is not ipv6)
     if others and not dual_stack:
-        message = f"{len(others)} addresses of the other IP version are left out"
-        hint = f"write {DUAL_STACK.name}; or put them in {EXCLUDED.name}, which keepalived knows too"
+        message = f"virtual_ipaddress mixes IP versions: {len(others)} address(es) of the other version are ignored"
+        hint = f"add {DUAL_STACK.name}, or move them to {EXCLUDED.name}, which keepalived also supports"
         fields.report(Severity.ERROR, ADDRESSES.key, message, hint)
         others = ()
     return advertised, (*others, *_without_duplicates(fields, EXCLUDED, seen))
 
 
 def _native_ipv6_comes_first(fields: Fields) -> bool:
-    """Return whether ``native_ipv6`` stands above the addresses: below an IPv4 one keepalived refuses it (vrrp_parser.c)."""
+    """Whether ``native_ipv6`` precedes the addresses. keepalived rejects it after an IPv4 address (vrrp_parser.c)."""
     written = list(fields)
     return NATIVE_IPV6.key in fields and written.index(NATIVE_IPV6.key) < written.index(ADDRESSES.key)
 
@@ -85,7 +85,7 @@ def _without_duplicates(
     for address in fields.given(row, ()):
         key = (address.value.address, address.value.device or fields.given(INTERFACE, ""))
         if key in seen:
-            message = f"address {key[0]} is listed twice: the second is left out"
+            message = f"duplicate address {key[0]}: ignored"
             fields.findings.add(Severity.WARNING, address.at.place(1), message, "remove one of the two", row.name)
             continue
         seen.add(key)
@@ -103,10 +103,10 @@ def limited_to_one_advert(
     ipv6 = bool(advertised) and is_ipv6(advertised[0].address)
     limit = MAX_ADVERTISED_IPV6 if ipv6 else MAX_ADVERTISED
     if len(advertised) > limit:
-        message = f"an advert holds {limit} addresses: the rest is treated as excluded"
+        message = f"an advert holds at most {limit} addresses: the rest are treated as excluded"
         fields.report(Severity.WARNING, ADDRESSES.key, message)
     if ipv6 and not unicast and not is_link_local(advertised[0].address):
-        message = f"the first IPv6 address should be link-local, and {advertised[0].address} is not (RFC 9568 §5.2.9)"
+        message = f"the first IPv6 address should be link-local, but {advertised[0].address} is not (RFC 9568 §5.2.9)"
         fields.report(Severity.NOTE, ADDRESSES.key, message, "begin the list with an address such as fe80::10")
     return advertised[:limit], (*advertised[limit:], *excluded)
 
@@ -116,7 +116,7 @@ def are_ipv6(fields: Fields, advertised: Addresses) -> bool:
     if advertised:
         ipv6 = is_ipv6(advertised[0].address)
         if fields.effective(NATIVE_IPV6) and not ipv6:
-            message = f"the first address, {advertised[0].address}, decides: adverts are IPv4"
+            message = f"native_ipv6 is ignored: the first address, {advertised[0].address}, makes the adverts IPv4"
             fields.report(Severity.WARNING, NATIVE_IPV6.key, message, "remove the line")
         return ipv6
     if fields.effective(NATIVE_IPV6):
@@ -135,8 +135,8 @@ def version(fields: Fields, *, ipv6: bool) -> int:
     if not ipv6 or declared == 3:
         return declared
     if VERSION.key in fields:  # an inherited 2 was not meant for IPv6
-        message = "VRRPv2 is for IPv4 alone: version 3 is used, unlike in keepalived"
-        fields.report(Severity.WARNING, VERSION.key, message, "write version 3, on every node")
+        message = "VRRPv2 supports only IPv4: version 3 is used, unlike in keepalived"
+        fields.report(Severity.WARNING, VERSION.key, message, "set version 3 on every node")
     return 3
 
 
@@ -146,12 +146,12 @@ def interval(fields: Fields, version: int) -> float:
     # Halves are rounded up. ``round`` would go to the even number: 2 for 2.5, but 4 for 3.5.
     if version == 2:
         encodable = float(max(1, math.floor(declared + 0.5)))
-        hint = "write whole seconds, or version 3 for shorter ones"
+        hint = "use whole seconds, or version 3 for shorter intervals"
     else:
         encodable = min(LONGEST_S, max(SHORTEST_S, math.floor(declared * 100 + 0.5) / 100))
-        hint = f"VRRPv3 carries hundredths of a second up to {LONGEST_S}"
+        hint = f"VRRPv3 supports multiples of 0.01 s up to {LONGEST_S} s"
     if not math.isclose(encodable, declared):
-        message = f"VRRPv{version} cannot carry {declared:g} s: {encodable:g} s is used"
+        message = f"VRRPv{version} cannot encode an advert interval of {declared:g} s: {encodable:g} s is used"
         fields.report(Severity.WARNING, ADVERT_INT.key, message, hint)
     return encodable
 
@@ -165,12 +165,14 @@ def peers(fields: Fields, *, ipv6: bool) -> tuple[str, ...]:
     declared = fields.given(PEERS, ())
     for peer in declared:
         if is_ipv6(peer.value.address) != ipv6:
-            message = f"peer {peer.value.address} is of another IP version than the addresses: left out"
-            fields.findings.add(Severity.ERROR, peer.at.place(1), message, "name the peer's address of that version", PEERS.name)
+            message = f"peer {peer.value.address} has a different IP version than the VIPs: ignored"
+            fields.findings.add(
+                Severity.ERROR, peer.at.place(1), message, "use the peer's address of the VIPs' IP version", PEERS.name
+            )
         else:
             peer_addresses[peer.value.address] = None
     if declared and not peer_addresses:
-        message = "no peer is left: adverts go to the multicast group"
+        message = "no valid unicast peer remains: adverts are sent to the multicast group"
         fields.report(Severity.WARNING, PEERS.key, message, "list the peers' addresses")
     return tuple(peer_addresses)
 
@@ -180,8 +182,11 @@ def limits(fields: Fields, peer_addresses: tuple[str, ...]) -> tuple[PeerLimits,
     declared = {peer.value.address: peer.value for peer in fields.given(PEERS, ())}
     limited = tuple(declared[peer] for peer in peer_addresses if declared[peer] != PeerLimits(peer))
     if limited and fields.effective(TRANSPORT).udp_port:
-        message = "min_ttl and max_ttl have no effect in UDP: adverts cross routers there, and their TTL is not read"
-        fields.report(Severity.WARNING, PEERS.key, message, "remove them, or vrrp_transport")
+        message = (
+            "min_ttl and max_ttl have no effect with the UDP transport: its adverts may cross routers, and their TTL is "
+            "not checked"
+        )
+        fields.report(Severity.WARNING, PEERS.key, message, "remove these options, or remove vrrp_transport")
         return ()
     return limited
 
@@ -190,8 +195,8 @@ def source(fields: Fields, *, ipv6: bool) -> str:
     """Return the source of adverts; empty for the interface's own address."""
     declared = fields.given(SOURCE, "")
     if declared and is_ipv6(declared) != ipv6:
-        message = f"source {declared} is of another IP version than the addresses: ignored"
-        fields.report(Severity.ERROR, SOURCE.key, message, "name this node's address of that version")
+        message = f"source address {declared} has a different IP version than the VIPs: ignored"
+        fields.report(Severity.ERROR, SOURCE.key, message, "use a local address of the VIPs' IP version")
         return ""
     return declared
 
@@ -205,8 +210,8 @@ def group(fields: Fields, defaults: Fields, *, ipv6: bool) -> str:
     own = fields.given(GROUP_ADDRESS, default)
     if is_ipv6(own) is ipv6:
         return own
-    message = f"group {own} is of another IP version than the addresses: {default} is used"
-    fields.report(Severity.ERROR, GROUP_ADDRESS.key, message, "name a group of that version")
+    message = f"multicast group {own} has a different IP version than the VIPs: {default} is used"
+    fields.report(Severity.ERROR, GROUP_ADDRESS.key, message, "use a group of the VIPs' IP version")
     return default
 
 

@@ -1,4 +1,4 @@
-"""The ``auth_hmac`` block of an instance: signatures of adverts, as keepalived has them since 2.4.
+"""The ``auth_hmac`` block of an instance: signed adverts, as in keepalived 2.4 and later.
 
 ::
 
@@ -9,9 +9,9 @@
         mode enforce
     }
 
-Several keys make it possible to change one without a moment at which nodes do not understand each other: all get the new one, and
-then each signs with it. A file without a usable ``active_key`` is refused as a whole. keepalived goes on without signatures: its
-peers drop its adverts, and it takes forged ones.
+Multiple keys allow rotation without an interruption: add the new key on all nodes, then make it active on each. A file without a
+usable ``active_key`` is rejected entirely. keepalived continues without signatures in that case, so its peers drop its adverts and
+it accepts forged ones.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from relevo.model.auth_hmac import MAX_KEY, MIN_KEY, AuthHmac, HmacKey, HmacMode
 from relevo.non_utf8 import bytes_of
 
 WINDOW_ADVERTS: Final = 3
-"""keepalived's default window is as long as three advert intervals, and five seconds at least."""
+"""keepalived's default window is three advert intervals, and at least five seconds."""
 MIN_WINDOW_S: Final[int] = defaults_of(AuthHmac)["time_window_s"]
 MAX_WINDOW_S: Final = 300
 
-NUMBER: Final = integer(1, 255, "the number of a key", lenient=False)
+NUMBER: Final = integer(1, 255, "a key number", lenient=False)
 
 
 def _key(cursor: Cursor) -> tuple[Located[HmacKey], ...]:
@@ -41,40 +41,42 @@ def _key(cursor: Cursor) -> tuple[Located[HmacKey], ...]:
     given = cursor.word("a key")
     if given.startswith("file:"):
         if not given.startswith("file:/"):
-            raise cursor.reject("the file of a key needs its full path", "write file:/full/path", word=2)
+            raise cursor.reject("the key file must have an absolute path", "write file:/full/path", word=2)
         return (Located(HmacKey(number, file=given.removeprefix("file:")), cursor.statement),)
     secret = hmac_secret(bytes_of(given))
     if not secret:
-        message = f"key {number} has {MIN_KEY} to {MAX_KEY} bytes, or twice as many digits behind 'hex:'; this one is left out"
-        raise cursor.reject(message, "make one with: echo hex:$(openssl rand -hex 32)", word=2)
+        message = f"key {number} is ignored: it must have {MIN_KEY} to {MAX_KEY} bytes, or twice as many digits after 'hex:'"
+        raise cursor.reject(message, "generate one with: echo hex:$(openssl rand -hex 32)", word=2)
     return (Located(HmacKey(number, secret), cursor.statement),)
 
 
 KEYS: Final = Keyword(
     "key",
     Argument(_key, "N hex:DIGITS | N file:PATH | N TEXT"),
-    "a key with its number; all nodes have the same",
+    "numbered HMAC key for adverts, as hexadecimal digits, a file or text; it must be identical on all nodes",
     again=Again.JOIN,
 )
 ACTIVE_KEY: Final = Keyword(
-    "active_key", NUMBER, "number of the key that adverts are signed with", default_text="none: it is required"
+    "active_key", NUMBER, "number of the key with which this node signs its adverts", default_text="none (required)"
 )
 ANTI_REPLAY: Final = Keyword(
     "anti_replay",
-    choice(("time", "monotonic"), "a protection against replay"),
-    "`time`: adverts signed too long ago are dropped, so that clocks must agree; `monotonic`: only those signed before the last one",
+    choice(("time", "monotonic"), "a replay protection mode"),
+    "replay protection for signed adverts; `time`: drop adverts signed outside `time_window`, which requires "
+    "synchronised clocks; `monotonic`: drop only adverts signed before the last accepted one",
     default="time",
 )
 TIME_WINDOW: Final = Keyword(
     "time_window",
     integer(1, MAX_WINDOW_S, "a time window", "s"),
-    "difference of clocks that is tolerated",
+    "maximum clock difference between nodes that `anti_replay time` tolerates",
     default_text=f"{WINDOW_ADVERTS} times advert_int, at least {MIN_WINDOW_S}",
 )
 MODE: Final = Keyword(
     "mode",
     choice(tuple(HmacMode), "a mode"),
-    "`receive-only` verifies without signing, `permissive` signs and accepts adverts without a signature, `enforce` drops them",
+    "enforcement of advert signatures; `receive-only`: verify signatures but do not sign; `permissive`: sign, and "
+    "accept unsigned adverts; `enforce`: sign, and drop unsigned adverts",
 )
 
 AUTH_HMAC: Final = Keyword(
@@ -86,34 +88,34 @@ AUTH_HMAC: Final = Keyword(
 
 
 def auth_hmac(fields: Fields, advert_interval_s: float, *, strict: bool) -> AuthHmac | None:
-    """Return the signatures of an instance; ``None`` if it has none, or no key to sign with."""
+    """Return the HMAC settings of an instance, or ``None`` if it has no block or no signing key."""
     block: Fields | None = fields.given(AUTH_HMAC)
     if block is None:
         return None
     keys = _keys(block)
     active = block.given(ACTIVE_KEY)
     if active not in keys:
-        lack = "no active_key" if active is None else f"no usable key {active}, which active_key names"
+        lack = "no active_key" if active is None else f"no usable key for active_key {active}"
         hint = f"write active_key {min(keys)}" if keys else "add a line: key 1 hex:DIGITS"
-        block.report(Severity.FATAL, ACTIVE_KEY.key, f"auth_hmac has {lack}: the file is not used", hint)
+        block.report(Severity.FATAL, ACTIVE_KEY.key, f"auth_hmac has {lack}: the configuration is rejected", hint)
         return None
     mode = HmacMode(block.effective(MODE))
     if strict and mode is not HmacMode.ENFORCE:
-        block.report(Severity.WARNING, MODE.key, "strict mode requires mode enforce: it is used", "write mode enforce")
+        block.report(Severity.WARNING, MODE.key, "strict mode requires mode enforce: enforce is used", "write mode enforce")
         mode = HmacMode.ENFORCE
     if mode is not HmacMode.ENFORCE:
-        message = f"in mode {mode.value} whoever leaves out the signature can forge adverts"
-        block.report(Severity.NOTE, MODE.key, message, "write mode enforce as soon as all nodes sign")
+        message = f"mode {mode.value} accepts unsigned adverts, so an attacker can still forge them"
+        block.report(Severity.NOTE, MODE.key, message, "set mode enforce as soon as all nodes sign their adverts")
     return AuthHmac(tuple(keys.values()), active, mode, _window(block, advert_interval_s))
 
 
 def _keys(block: Fields) -> dict[int, HmacKey]:
-    """Return the keys by number; of two with the same, the first."""
+    """Return the keys by number. Of duplicates, the first is used."""
     keys: dict[int, HmacKey] = {}
     for key in block.given(KEYS, ()):
         number = key.value.number
         if number in keys:
-            message = f"there is a key {number} already: ignored"
+            message = f"duplicate key number {number}: ignored"
             block.findings.add(Severity.ERROR, key.at.place(1), message, "give each key its own number", KEYS.key)
         keys.setdefault(number, key.value)
     return keys

@@ -7,8 +7,8 @@
         auth_pass s3cret
     }
 
-It keeps routers of another group apart, and nobody out: anybody on the LAN reads the password. RFC 3768 has removed it, and most
-configurations have it still. ``auth_hmac`` protects adverts.
+It guards against misconfigured routers, not against attackers: any host on the LAN can read the password. RFC 3768 removed it,
+but most configurations still have it. ``auth_hmac`` provides real protection.
 """
 
 from __future__ import annotations
@@ -24,39 +24,57 @@ from relevo.model import Authentication, AuthenticationType
 from relevo.non_utf8 import bytes_of
 
 SECRET_LENGTH: Final = 8
-"""Bytes of the secret in an advert (RFC 2338 §5.3.10)."""
+"""Length of the secret in an advert, in bytes (RFC 2338 §5.3.10)."""
 
-AUTH_TYPE: Final = Keyword("auth_type", choice(tuple(AuthenticationType), "an authentication type"), "kind of authentication")
-AUTH_PASS: Final = Keyword("auth_pass", text("a secret"), f"shared secret, {SECRET_LENGTH} bytes significant")
+AUTH_TYPE: Final = Keyword(
+    "auth_type",
+    choice(tuple(AuthenticationType), "an authentication type"),
+    "VRRPv2 authentication type; `PASS`: a clear-text password in each advert; `AH`: an IPsec Authentication Header",
+)
+AUTH_PASS: Final = Keyword(
+    "auth_pass", text("a secret"), f"shared secret for VRRPv2 authentication; only the first {SECRET_LENGTH} bytes are used"
+)
 AUTHENTICATION: Final = Keyword(
     "authentication",
     in_braces(Block("authentication", (AUTH_TYPE, AUTH_PASS))),
-    "a secret in each advert; version 2 only",
+    "authentication of adverts with a shared secret; VRRPv2 only",
     again=Again.JOIN,
 )
 
 
 def authentication(fields: Fields, version: int, *, in_udp: bool) -> Authentication | None:
-    """Return the authentication of an instance's adverts, ``None`` if it has none that can be used."""
+    """Return the authentication of an instance's adverts, or ``None`` if it is absent or unusable."""
     block: Fields | None = fields.given(AUTHENTICATION)
     if block is None:
         return None
     kind, secret = block.given(AUTH_TYPE), block.given(AUTH_PASS)
     if kind is None:
-        block.report(Severity.ERROR, "", "'authentication' without a valid auth_type: adverts have none", "write auth_type PASS")
+        block.report(
+            Severity.ERROR,
+            "",
+            "the authentication block has no valid auth_type: adverts are not authenticated",
+            "write auth_type PASS",
+        )
         return None
     if secret is None:
-        block.report(Severity.ERROR, "", "'authentication' without auth_pass: adverts have none", "write auth_pass <secret>")
+        block.report(
+            Severity.ERROR,
+            "",
+            "the authentication block has no auth_pass: adverts are not authenticated",
+            "write auth_pass <secret>",
+        )
         return None
     if version == 3:
-        message = "VRRPv3 has no authentication: left out"
+        message = "VRRPv3 has no authentication: the block is ignored"
         fields.report(Severity.WARNING, AUTHENTICATION.key, message, "remove the block, or write version 2")
         return None
     if len(bytes_of(secret)) > SECRET_LENGTH:
         message = f"only the first {SECRET_LENGTH} bytes of auth_pass are used, as in keepalived"
-        block.report(Severity.WARNING, AUTH_PASS.key, message, f"an advert has room for {SECRET_LENGTH}")
+        block.report(
+            Severity.WARNING, AUTH_PASS.key, message, f"shorten it to {SECRET_LENGTH} bytes, the size of the field in an advert"
+        )
     if kind == AuthenticationType.AH and in_udp:
-        message = "AH is a header of IP, and adverts in UDP have none: left out"
+        message = "auth_type AH cannot be used with the UDP transport: the block is ignored"
         fields.report(Severity.ERROR, AUTHENTICATION.key, message, "write auth_type PASS, or remove vrrp_transport")
         return None
     return Authentication(AuthenticationType(kind), secret)

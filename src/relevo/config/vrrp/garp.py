@@ -1,7 +1,7 @@
-"""How a master announces its addresses: gratuitous ARP, and unsolicited neighbour advertisements for IPv6.
+"""The keywords for announcing a master's VIPs: gratuitous ARP, and unsolicited neighbour advertisements for IPv6.
 
-Switches and neighbours learn from these messages that the addresses have moved. They may be lost, and a switch may be slow to
-open a port, so that a burst is followed by a second one, and on request by a message now and then::
+These messages update switches and neighbours when the VIPs move. They may be lost, and a switch port may be slow to start
+forwarding, so the first burst is followed by a second one, and optionally by periodic refreshes::
 
     global_defs {
         vrrp_garp_master_refresh 60
@@ -19,7 +19,7 @@ open a port, so that a burst is followed by a second one, and on request by a me
         }
     }
 
-A ``garp_group`` sets pauses for interfaces that lose what comes too fast.
+A ``garp_group`` spaces out the messages on interfaces that drop fast bursts.
 """
 
 from __future__ import annotations
@@ -40,8 +40,10 @@ from relevo.model import GarpPolicy
 
 def _pause(cursor: Cursor) -> float:
     value = cursor.seconds(0, FOREVER_S, "an interval")
-    if value == 0:  # the file that keepalived's packages install has such a line
-        cursor.report(Severity.NOTE, "keepalived refuses an interval of 0, and then has none either", "remove the line")
+    if value == 0:  # keepalived's packaged configuration has such a line
+        cursor.report(
+            Severity.NOTE, "keepalived rejects an interval of 0, but also sends without a pause as a result", "remove the line"
+        )
     return value
 
 
@@ -51,8 +53,8 @@ def _elsewhere(cursor: Cursor) -> float:
     return cursor.seconds(1, 86_400, "an interval")
 
 
-_BURST: Final = integer(0, MAX_UINT, "a count of messages", least=1, most=100)
-_LOWER_BURST: Final = integer(0, 2**31 - 1, "a count of messages", most=100)
+_BURST: Final = integer(0, MAX_UINT, "a number of messages", least=1, most=100)
+_LOWER_BURST: Final = integer(0, 2**31 - 1, "a number of messages", most=100)
 _DELAY: Final = whole_seconds(0, 4294, "a delay")
 _REFRESH: Final = whole_seconds(0, MAX_UINT, "an interval")
 _PAUSE: Final = Argument(_pause, "N", "s", "0..4294.967295")
@@ -60,20 +62,24 @@ _ELSEWHERE: Final = Argument(_elsewhere, "[all] N", "s", "1..86400")
 
 # -- global_defs -----------------------------------------------------------------------------------------------------
 
-MIN_GARP: Final = Keyword("vrrp_min_garp", boolean(), "one message and no second burst, where nothing else is set")
+MIN_GARP: Final = Keyword(
+    "vrrp_min_garp",
+    boolean(),
+    "send one gratuitous ARP message per burst and no second burst, unless other keywords set these values",
+)
 _MINIMAL: Final = {"vrrp_garp_master_repeat": 1, "vrrp_garp_master_delay": 0.0}
-"""What ``vrrp_min_garp`` stands for in a ``global_defs`` that lacks these lines."""
+"""The defaults that ``vrrp_min_garp`` implies for keywords that ``global_defs`` does not set."""
 GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("vrrp_garp_master_delay", _DELAY, "delay of the second gratuitous ARP burst; 0: there is none"),
-    Keyword("vrrp_garp_master_repeat", _BURST, "messages in a burst"),
-    Keyword("vrrp_garp_master_refresh", _REFRESH, "interval of refreshing while master; 0: never", resets=True),
-    Keyword("vrrp_garp_master_refresh_repeat", _BURST, "messages in a refresh"),
-    Keyword("vrrp_garp_lower_prio_delay", _DELAY, "second burst after an advert of lower priority", inherits=("global_defs.vrrp_garp_master_delay",)),
-    Keyword("vrrp_garp_lower_prio_repeat", _LOWER_BURST, "burst after an advert of lower priority", inherits=("global_defs.vrrp_garp_master_repeat",)),
-    Keyword("vrrp_garp_interval", _PAUSE, "pause between gratuitous ARP messages", target="interval_s"),
-    Keyword("vrrp_gna_interval", _PAUSE, "pause between neighbour advertisements", target="gna_interval_s"),
+    Keyword("vrrp_garp_master_delay", _DELAY, "delay of the second gratuitous ARP burst after becoming master; 0: no second burst"),
+    Keyword("vrrp_garp_master_repeat", _BURST, "number of gratuitous ARP messages per VIP in each burst after becoming master"),
+    Keyword("vrrp_garp_master_refresh", _REFRESH, "interval at which a master repeats its gratuitous ARP messages; 0: never", resets=True),
+    Keyword("vrrp_garp_master_refresh_repeat", _BURST, "number of gratuitous ARP messages per VIP in each periodic refresh"),
+    Keyword("vrrp_garp_lower_prio_delay", _DELAY, "delay of the second gratuitous ARP burst after a master receives an advert with a lower priority", inherits=("global_defs.vrrp_garp_master_delay",)),
+    Keyword("vrrp_garp_lower_prio_repeat", _LOWER_BURST, "number of gratuitous ARP messages per VIP after a master receives an advert with a lower priority", inherits=("global_defs.vrrp_garp_master_repeat",)),
+    Keyword("vrrp_garp_interval", _PAUSE, "interval between consecutive gratuitous ARP messages", target="interval_s"),
+    Keyword("vrrp_gna_interval", _PAUSE, "interval between consecutive unsolicited neighbour advertisements", target="gna_interval_s"),
     MIN_GARP,
-    Keyword("vrrp_garp_extra_if", _ELSEWHERE, "announce again and again on interfaces that adverts do not leave by"),
+    Keyword("vrrp_garp_extra_if", _ELSEWHERE, "interval of periodic gratuitous ARP on interfaces that have VIPs but send no adverts"),
     Keyword(
         "vrrp_vmac_garp_intvl", _ELSEWHERE, "old spelling of vrrp_garp_extra_if", alias_of="vrrp_garp_extra_if",
         note="'vrrp_vmac_garp_intvl' is the old spelling of 'vrrp_garp_extra_if'",
@@ -83,21 +89,21 @@ GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (
 # -- vrrp_instance ---------------------------------------------------------------------------------------------------
 
 INSTANCE_ROWS: Final[tuple[Keyword[Any], ...]] = (
-    Keyword("garp_master_delay", _DELAY, "delay of the second gratuitous ARP burst", target="delay_s", inherits=("global_defs.vrrp_garp_master_delay",)),
-    Keyword("garp_master_repeat", _BURST, "messages in a burst", target="repeat", inherits=("global_defs.vrrp_garp_master_repeat",)),
-    Keyword("garp_master_refresh", _REFRESH, "interval of refreshing while master", target="refresh_s", inherits=("global_defs.vrrp_garp_master_refresh",), resets=True),
-    Keyword("garp_master_refresh_repeat", _BURST, "messages in a refresh", target="refresh_repeat", inherits=("global_defs.vrrp_garp_master_refresh_repeat",)),
-    # What the instance itself says of a usual burst does not count for the one after a lower master: so it is in keepalived.
+    Keyword("garp_master_delay", _DELAY, "delay of the second gratuitous ARP burst after becoming master; 0: no second burst", target="delay_s", inherits=("global_defs.vrrp_garp_master_delay",)),
+    Keyword("garp_master_repeat", _BURST, "number of gratuitous ARP messages per VIP in each burst after becoming master", target="repeat", inherits=("global_defs.vrrp_garp_master_repeat",)),
+    Keyword("garp_master_refresh", _REFRESH, "interval at which a master repeats its gratuitous ARP messages; 0: never", target="refresh_s", inherits=("global_defs.vrrp_garp_master_refresh",), resets=True),
+    Keyword("garp_master_refresh_repeat", _BURST, "number of gratuitous ARP messages per VIP in each periodic refresh", target="refresh_repeat", inherits=("global_defs.vrrp_garp_master_refresh_repeat",)),
+    # As in keepalived, these two do not inherit from the instance's own garp_master_delay and garp_master_repeat.
     Keyword(
-        "garp_lower_prio_delay", _DELAY, "second burst after a lower master", target="lower_prio_delay_s",
+        "garp_lower_prio_delay", _DELAY, "delay of the second gratuitous ARP burst after a master receives an advert with a lower priority", target="lower_prio_delay_s",
         inherits=("global_defs.vrrp_garp_lower_prio_delay", "global_defs.vrrp_garp_master_delay"),
     ),
     Keyword(
-        "garp_lower_prio_repeat", _LOWER_BURST, "burst after a lower master", target="lower_prio_repeat",
+        "garp_lower_prio_repeat", _LOWER_BURST, "number of gratuitous ARP messages per VIP after a master receives an advert with a lower priority", target="lower_prio_repeat",
         inherits=("global_defs.vrrp_garp_lower_prio_repeat", "global_defs.vrrp_garp_master_repeat"),
     ),
     Keyword(
-        "garp_extra_if", _ELSEWHERE, "announce again and again on interfaces that adverts do not leave by", target="elsewhere_s",
+        "garp_extra_if", _ELSEWHERE, "interval of periodic gratuitous ARP on interfaces that have VIPs but send no adverts", target="elsewhere_s",
         inherits=("global_defs.vrrp_garp_extra_if",), default_text="never",
     ),
     Keyword(
@@ -119,30 +125,35 @@ _PAUSES: Final = (
     Keyword(
         "garp_interval",
         _PAUSE,
-        "pause between gratuitous ARP messages on these interfaces",
+        "interval between consecutive gratuitous ARP messages on the interfaces of the garp_group",
         target="interval_s",
         inherits=("global_defs.vrrp_garp_interval",),
     ),
     Keyword(
         "gna_interval",
         _PAUSE,
-        "pause between neighbour advertisements on these interfaces",
+        "interval between consecutive unsolicited neighbour advertisements on the interfaces of the garp_group",
         target="gna_interval_s",
         inherits=("global_defs.vrrp_gna_interval",),
     ),
 )
-_INTERFACES: Final = Keyword("interface", Argument(_interfaces, "INTERFACE"), "an interface", again=Again.JOIN)
+_INTERFACES: Final = Keyword(
+    "interface", Argument(_interfaces, "INTERFACE"), "interface that belongs to the garp_group", again=Again.JOIN
+)
 GARP_GROUP: Final = Block(
     "garp_group",
     (
         *_PAUSES,
         _INTERFACES,
-        Keyword("interfaces", Argument(_interfaces, "{ INTERFACE … }", takes_block=True), "interfaces", sets="interface", again=Again.JOIN),
+        Keyword("interfaces", Argument(_interfaces, "{ INTERFACE … }", takes_block=True), "list of interfaces that belong to the garp_group", sets="interface", again=Again.JOIN),
     ),
     (GarpPolicy,),
 )  # fmt: skip
 GARP_GROUPS: Final[Keyword[Any]] = Keyword(
-    "garp_group", in_braces(GARP_GROUP), "pauses between announcements by interface", again=Again.EACH
+    "garp_group",
+    in_braces(GARP_GROUP),
+    "rate limits for gratuitous ARP and neighbour advertisements on specific interfaces",
+    again=Again.EACH,
 )
 
 # -- the model ---------------------------------------------------------------------------------------------------------
@@ -155,22 +166,25 @@ def pauses_by_interface(groups: Sequence[Fields]) -> dict[str, dict[str, float]]
         pauses = {row.target: fields[row.key] for row in _PAUSES if row.key in fields}
         interfaces = fields.given(_INTERFACES, ())
         if not interfaces:
-            fields.report(Severity.WARNING, "", "garp_group without an interface: ignored", "write interface NAME")
+            fields.report(Severity.WARNING, "", "garp_group has no interface: ignored", "write interface NAME")
         for interface in interfaces:
             if interface.value in by_interface:
-                message = f"interface {interface.value} is in a garp_group already: ignored"
+                message = f"interface {interface.value} is already in a garp_group: ignored"
                 fields.findings.add(Severity.WARNING, interface.at.place(1), message, "remove one of the two", "garp_group")
             by_interface.setdefault(interface.value, pauses)
     return by_interface
 
 
 def garp_policy(fields: Fields, defaults: Fields, pauses: dict[str, float]) -> GarpPolicy:
-    """Return how an instance announces its addresses; ``pauses`` are those of its interface's ``garp_group``."""
+    """Return an instance's gratuitous ARP policy. ``pauses`` come from the ``garp_group`` of its interface."""
     if defaults.effective(MIN_GARP):
         for keyword, value in _MINIMAL.items():
             defaults.setdefault(keyword, value)
     policy = fields.into(GarpPolicy, **defaults.values_for(GarpPolicy))
     if defaults.effective(MIN_GARP) and (policy.refresh_s or not defaults.origin.keys().isdisjoint(_MINIMAL)):
-        message = "vrrp_min_garp changes nothing that is written; in keepalived a refresh may have no message, and a 5 be lowered"
-        fields.report(Severity.NOTE, "name", message, "write the numbers that you want instead of vrrp_min_garp")
+        message = (
+            "vrrp_min_garp does not override explicit settings in Relevo; in keepalived it may suppress refreshes and "
+            "lower an explicit 5"
+        )
+        fields.report(Severity.NOTE, "name", message, "set the counts and delays explicitly instead of using vrrp_min_garp")
     return msgspec.structs.replace(policy, **pauses)

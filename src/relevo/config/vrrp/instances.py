@@ -1,7 +1,7 @@
 """Builds the VRRP instances of the model from their blocks, with the defaults of ``global_defs``.
 
-``adverts`` validates what is sent; this module decides the role of the node: priority, first state and preemption. Two instances
-with the same router id on one interface would answer each other's adverts, so the second is left out.
+``adverts`` validates the advert settings; this module determines the priority, initial state and preemption. Two instances with
+the same VRID on one interface would process each other's adverts, so the second is skipped.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ from relevo.model.vrrp import PRIORITY_OWNER
 
 
 class Instances:
-    """Builds the instances, and finds the synchronisation daemon that one of them declares in the old syntax.
+    """Builds the instances, and finds a connection sync daemon that one of them declares in the legacy syntax.
 
-    ``blocks`` are those of the usable instances, by name. What they track is added later, because sync groups take part in it.
+    ``blocks`` holds the blocks of the usable instances by name. Trackers are added later, because they depend on sync groups.
     """
 
     def __init__(self, defaults: Fields, garp_groups: Sequence[Fields], places: Places, tables: RouteNames) -> None:
@@ -59,19 +59,19 @@ class Instances:
         self._senders: dict[tuple[str, int, str], str] = {}  # the name of the instance for each of ``adverts.destinations``
 
     def build(self, blocks: Sequence[Fields]) -> tuple[VrrpInstance, ...]:
-        """Return the usable instances. Of two with the same name, or the same number on an interface, the first is used."""
+        """Return the usable instances. Of two with the same name, or the same VRID on one interface, the first is used."""
         instances: dict[str, VrrpInstance] = {}
         link_names = LinkNames.of(self._defaults, blocks)
         for fields in blocks:
             fields.above = NO_BLOCKS.with_block(self._defaults)
             name = name_of(fields)
             if name in instances:
-                message = f"vrrp_instance '{name}' is there already: left out"
+                message = f"duplicate vrrp_instance '{name}': ignored"
                 fields.report(Severity.ERROR, "name", message, "rename one of the two")
                 continue
             try:
                 instance = self._instance(fields)
-            except Rejected:  # it has its finding; the other instances still run
+            except Rejected:  # already reported; the other instances still run
                 continue
             if not self._claim_destinations(instance, fields):
                 continue
@@ -81,8 +81,13 @@ class Instances:
             self._take_sync_daemon(fields)
         daemon = self._defaults.given(SYNC_DAEMON)
         if blocks and daemon is not None and daemon.instance and daemon.instance not in instances:
-            message = f"there is no vrrp_instance '{daemon.instance}': this node never sends its connections"
-            self._defaults.report(Severity.ERROR, SYNC_DAEMON.key, message, "name an instance of this file, or none")
+            message = (
+                f"lvs_sync_daemon refers to the unknown vrrp_instance '{daemon.instance}': this node will never send its "
+                "connections"
+            )
+            self._defaults.report(
+                Severity.ERROR, SYNC_DAEMON.key, message, "use the name of an existing instance, or omit the instance"
+            )
         return tuple(instances.values())
 
     def _claim_destinations(self, instance: VrrpInstance, fields: Fields) -> bool:
@@ -91,15 +96,20 @@ class Instances:
         for destination in destinations:
             if destination in self._senders:
                 rival = self._senders[destination]
-                message = f"virtual_router_id {instance.virtual_router_id} is used by '{rival}' on the same interface: left out"
-                fields.report(Severity.ERROR, ROUTER_ID.key, message, "give each virtual router its own number")
+                message = (
+                    f"virtual_router_id {instance.virtual_router_id} is already used by '{rival}' on the same interface: "
+                    "this instance is ignored"
+                )
+                fields.report(
+                    Severity.ERROR, ROUTER_ID.key, message, "give each instance on an interface its own virtual_router_id"
+                )
                 return False
         self._senders.update(dict.fromkeys(destinations, instance.name))
         return True
 
     def _instance(self, fields: Fields) -> VrrpInstance:
-        """Build one instance; raise ``Rejected`` if it lacks something that it cannot run without."""
-        advertised, excluded = adverts.addresses(fields)  # first, as they decide the IP version of all the rest
+        """Build one instance. Raise ``Rejected`` if a required setting is missing."""
+        advertised, excluded = adverts.addresses(fields)  # first, because they determine the IP version
         ipv6 = adverts.are_ipv6(fields, advertised)
         version = adverts.version(fields, ipv6=ipv6)
         transport = fields.effective(TRANSPORT)
@@ -108,16 +118,16 @@ class Instances:
         source = adverts.source(fields, ipv6=ipv6)
         interface, router_id = _interface_and_id(fields, advertised if peers else ())
         if transport.udp_port and not (peers and source):
-            raise _refused(fields, "uses UDP without unicast_src_ip and unicast_peer: left out", "name both ends")
+            raise _refused(fields, "uses UDP, which requires unicast_src_ip and unicast_peer: ignored", "set both keywords")
         advertised, excluded = adverts.limited_to_one_advert(fields, advertised, excluded, unicast=bool(peers))
-        # `state MASTER` without a priority means the owner.
+        # `state MASTER` without a priority makes the node the address owner.
         priority = fields.given(PRIORITY, PRIORITY_OWNER if fields.effective(STATE) else default_of(fields.block, PRIORITY))
         starts_as_master = _starts_as_master(fields, password, priority)
         strict = fields.effective(STRICT)
         interval = adverts.interval(fields, version)
         signing = auth_hmac(fields, interval, strict=strict)
         if signing and password:
-            message = "auth_hmac takes the place of authentication, in keepalived too: adverts have no password"
+            message = "auth_hmac overrides authentication, as in keepalived: adverts carry no password"
             fields.report(Severity.WARNING, AUTHENTICATION.key, message, "remove the authentication block")
         instance = fields.into(
             VrrpInstance,
@@ -153,29 +163,29 @@ class Instances:
         if interface is None:
             return
         if SYNC_DAEMON.key in self._defaults or self.sync_daemon is not None:
-            message = "the synchronisation daemon is declared already: ignored, in keepalived too"
-            fields.report(Severity.WARNING, SYNC_INTERFACE.key, message, "keep lvs_sync_daemon in global_defs alone")
+            message = "connection sync is already configured: this line is ignored, as in keepalived"
+            fields.report(Severity.WARNING, SYNC_INTERFACE.key, message, "keep only lvs_sync_daemon in global_defs")
             return
-        if SYNC_INTERFACE.key == fields.origin[SYNC_INTERFACE.key].keyword:  # else it is the misprint, of which more is said
-            # keepalived's vrrp.c takes the router's id only where lvs_sync_daemon names the instance. Former releases of ours
-            # take it here too, and would refuse the messages of a peer that had gone over to 0.
+        if SYNC_INTERFACE.key == fields.origin[SYNC_INTERFACE.key].keyword:  # the misspelling already gets a warning
+            # keepalived (vrrp.c) uses the VRID only if lvs_sync_daemon names the instance. Earlier Relevo releases use it here
+            # too, and would reject the messages of a peer that had switched to sync ID 0.
             message = (
-                "keepalived calls this keyword obsolete, and uses it with sync id 0; here the id is the virtual_router_id, so that "
-                "this node takes no connections from a keepalived"
+                "this keyword is obsolete: keepalived uses sync ID 0 with it, but Relevo uses the virtual_router_id, so "
+                "this node accepts no connections synced by keepalived"
             )
-            hint = f"write lvs_sync_daemon {interface} {name} into global_defs instead, on the master first, and reload"
+            hint = f"replace it with lvs_sync_daemon {interface} {name} in global_defs, on the master first, and reload"
             fields.report(Severity.NOTE, SYNC_INTERFACE.key, message, hint)
         self.sync_daemon = SyncDaemon(interface=interface, instance=name)
 
 
 def _positions(fields: Fields, name: str) -> Iterator[Position]:
-    """Yield where the instance's settings are written, for findings that later checks make."""
+    """Yield the source positions of the instance's settings, for the diagnostics of later checks."""
     for keyword in (*fields.origin, ""):
         yield ("vrrp_instance", name, keyword), *fields.located(keyword)
     for address in (*fields.given(ADDRESSES, ()), *fields.given(EXCLUDED, ())):
-        # Findings about an address are about its interface, so they point at the word behind `dev`, if there is one.
+        # Diagnostics about an address concern its interface, so they point at the word after `dev`, if there is one.
         word = address.at.args.index("dev") + 2 if "dev" in address.at.args[:-1] else 1
-        for row in (ADDRESSES, EXCLUDED):  # the model excludes what an advert cannot hold, wherever it is written
+        for row in (ADDRESSES, EXCLUDED):  # the model may move an address to the excluded list
             yield ("vrrp_instance", name, row.key, str(address.value), address.value.device), address.at, word
 
 
@@ -190,19 +200,21 @@ def _interface_and_id(fields: Fields, unicast_addresses: adverts.Addresses) -> t
     interface = fields.given(INTERFACE) or fields.given(VRF) or of_address
     router_id = fields.given(ROUTER_ID)
     if router_id is None:
-        raise _refused(fields, "has no virtual_router_id: left out", "write virtual_router_id 1..255")
+        raise _refused(fields, "has no virtual_router_id: ignored", "write virtual_router_id 1..255")
     if not interface:
-        raise _refused(fields, "has no interface: left out", "write interface <name>")
+        raise _refused(fields, "has no interface: ignored", "write interface <name>")
     return interface, router_id
 
 
 def _starts_as_master(fields: Fields, password: Authentication | None, priority: int) -> bool:
-    """Whether the instance begins as master. With AH it must first hear the sequence number that its peer has reached."""
+    """Whether the instance starts as master. With AH it must first receive its peer's current sequence number."""
     if priority == PRIORITY_OWNER and (STATE.key not in fields or fields.effective(STRICT)):
         return True
     declared = fields.effective(STATE)
     if declared and password and password.type is AuthenticationType.AH and priority != PRIORITY_OWNER:
-        message = "with auth_type AH a node must hear its peer before it becomes master: BACKUP is used, as in keepalived"
+        message = (
+            "with auth_type AH a node must receive its peer's adverts before it becomes master: BACKUP is used, as in keepalived"
+        )
         fields.report(Severity.WARNING, STATE.key, message, "write state BACKUP")
         return False
     return declared
@@ -222,6 +234,6 @@ def _preempt_delay(fields: Fields, starts_as_master: bool) -> float:
     preempts = fields.effective(PREEMPT) or fields.effective(PREEMPT_FAILING) or fields.given(PRIORITY) == PRIORITY_OWNER
     if delay and (starts_as_master or not preempts):
         message = "preempt_delay has no effect with state MASTER or nopreempt: ignored"
-        fields.report(Severity.WARNING, PREEMPT_DELAY.key, message, "write state BACKUP and no nopreempt")
+        fields.report(Severity.WARNING, PREEMPT_DELAY.key, message, "use state BACKUP without nopreempt")
         return 0.0
     return delay

@@ -1,8 +1,8 @@
-"""``vrrp_instance``: the words of a virtual router.
+"""The keywords of ``vrrp_instance``.
 
-Much of an instance has a default in ``global_defs``, and the two rows share their argument. Rows that are about one thing stand
-in a file of their own beside this one, with their defaults: ``auth_hmac``, ``virtual_links``, ``announcements``. ``behaviour``
-has the rarely used ones. ``instances`` makes the model of the values.
+Many have a default in ``global_defs``, which shares their argument parser. Related keywords and their defaults have their own
+modules, such as ``auth_hmac``, ``virtual_link_keywords`` and ``garp``; ``advanced_keywords`` has the rarely used ones.
+``instances`` builds the model from the values.
 """
 
 from __future__ import annotations
@@ -47,23 +47,25 @@ from relevo.model.vrrp import PeerLimits
 def _peers(cursor: Cursor) -> tuple[Located[PeerLimits], ...]:
     if cursor.statement.block is None:
         hint = "list the peers in a block: unicast_peer { ADDRESS … }"
-        raise cursor.reject("'unicast_peer' needs a block: without peers adverts go to the multicast group", hint, word=0)
+        raise cursor.reject(
+            "'unicast_peer' requires a block: without peers, adverts are sent to the multicast group", hint, word=0
+        )
     peers = usable_entries(cursor, lambda line: PeerLimits(line.address("a peer's address"), *_ttl_limits(line)))
     if not peers:
-        cursor.warn("no peer is listed: adverts go to the multicast group", "list the peers' addresses", word=0)
+        cursor.warn("unicast_peer is empty: adverts are sent to the multicast group", "list the peers' addresses", word=0)
     return peers
 
 
 def _ttl_limits(line: Cursor) -> tuple[int, int]:
-    """Return the least and the most of a peer's time to live."""
+    """Return the minimum and maximum TTL of a peer's adverts."""
     usual = defaults_of(PeerLimits)
     limits = dict(usual)
     with contextlib.suppress(Rejected):
         while line.more():
-            option = line.choice(limits, "an option of a peer")
+            option = line.choice(limits, "a peer option")
             limits[option] = line.integer(0, 255, option)
     if limits["min_ttl"] > limits["max_ttl"]:
-        line.warn(f"min_ttl {limits['min_ttl']} is above max_ttl {limits['max_ttl']}: both are ignored", "exchange them")
+        line.warn(f"min_ttl {limits['min_ttl']} exceeds max_ttl {limits['max_ttl']}: both are ignored", "swap the two values")
         return usual["min_ttl"], usual["max_ttl"]
     return limits["min_ttl"], limits["max_ttl"]
 
@@ -78,24 +80,37 @@ def _state(cursor: Cursor) -> bool:
 def _join_state(former: bool, latter: bool, cursor: Cursor) -> bool:
     """Ignore a BACKUP after MASTER, but not an unknown word."""
     if former and not latter and cursor.statement.args[0] == "BACKUP":
-        cursor.warn("state is MASTER already: BACKUP is ignored, in keepalived too", "remove one of the two")
+        cursor.warn("state is already MASTER: BACKUP is ignored, as in keepalived", "remove one of the two")
         return True
     return latter
 
 
-# -- scripts and mails: a sync group has them too --------------------------------------------------------------------
+# -- scripts and email alerts, shared with sync groups ---------------------------------------------------------------
 
 NOTIFIES: Final[tuple[Keyword[Script], ...]] = (
     *(
-        Keyword(f"notify_{state}", script(), f"script run on entering {state}", target=state, again=Again.FIRST)
+        Keyword(
+            f"notify_{state}",
+            script(),
+            "script to run when VRRP stops" if state == "stop" else f"script to run on entering the {state.upper()} state",
+            target=state,
+            again=Again.FIRST,
+        )
         for state in ("master", "backup", "fault", "stop")
     ),
     Keyword(
-        "notify", script(), "script run at every transition; gets type, name, state and priority", target="any", again=Again.FIRST
+        "notify",
+        script(),
+        "script to run at every state transition; arguments: INSTANCE or GROUP, name, new state, priority",
+        target="any",
+        again=Again.FIRST,
     ),
 )
 SMTP_ALERT: Final = Keyword(
-    "smtp_alert", boolean(), "mail every transition", inherits=("global_defs.smtp_alert_vrrp", "global_defs.smtp_alert")
+    "smtp_alert",
+    boolean(),
+    "send an email at every VRRP state transition",
+    inherits=("global_defs.smtp_alert_vrrp", "global_defs.smtp_alert"),
 )
 
 # -- vrrp_instance ---------------------------------------------------------------------------------------------------
@@ -118,73 +133,88 @@ SMTP_ALERT: Final = Keyword(
 STATE: Final = Keyword(
     "state",
     Argument(_state, "MASTER | BACKUP", written=lambda master: "MASTER" if master else "BACKUP"),
-    "state aimed at when starting",
+    "initial state of the instance; the election by priority then determines the master",
     target="starts_as_master",
     merge=_join_state,
 )
-INTERFACE: Final = Keyword("interface", interface(), "interface of the adverts, and of addresses without dev")
+INTERFACE: Final = Keyword(
+    "interface", interface(), "interface on which adverts are sent and received, and the default for VIPs without `dev`"
+)
 ROUTER_ID: Final = Keyword(
     "virtual_router_id",
-    integer(1, 255, "a virtual router id", lenient=False),
-    "number shared by the routers of this group",
-    default_text="none: it is required",
+    integer(1, 255, "a virtual router ID", lenient=False),
+    "virtual router ID (VRID); it must be the same on all nodes of this virtual router, and unique on the LAN",
+    default_text="none (required)",
 )
 PRIORITY: Final = Keyword(
-    "priority", integer(1, 255, "a priority", lenient=False), "the highest becomes master; 255 owns the address",
+    "priority", integer(1, 255, "a priority", lenient=False), "election priority: the node with the highest one becomes master; 255 marks the address owner",
     default_text="{}; 255 with state MASTER", resets=True,
 )  # fmt: skip
 ADVERT_INT: Final = Keyword(
-    "advert_int", seconds(0.01, 255, "an advert interval"), "seconds between adverts", target="advert_interval_s"
+    "advert_int",
+    seconds(0.01, 255, "an advert interval"),
+    "interval between VRRP adverts; whole seconds in VRRPv2, multiples of 0.01 s in VRRPv3",
+    target="advert_interval_s",
 )
 ADDRESSES: Final = Keyword(
     "virtual_ipaddress",
     listing(
         address_lines, "{ ADDRESS[/LENGTH] [dev IF] [label L] [scope S] [brd A|+|-] [preferred_lft 0|forever] [OPTION …] … }"
     ),
-    "addresses that follow the master, and are advertised",
+    "virtual IP addresses (VIPs) that the master holds and lists in its adverts",
     again=Again.JOIN,
 )
 EXCLUDED: Final = Keyword(
     "virtual_ipaddress_excluded",
     listing(address_lines, "{ ADDRESS … }"),
-    "addresses that follow the master, not advertised",
+    "virtual IP addresses (VIPs) that the master holds but does not list in its adverts",
     again=Again.JOIN,
 )
-DUAL_STACK: Final = Keyword("dual_stack", flag(), "virtual_ipaddress may have both IP versions, which move together", since=OURS)
+DUAL_STACK: Final = Keyword(
+    "dual_stack", flag(), "allow both IPv4 and IPv6 VIPs in `virtual_ipaddress`; they fail over together", since=OURS
+)
 SOURCE: Final = Keyword(
-    "unicast_src_ip", address("a source address"), "source of unicast adverts", default_text="that of the interface"
+    "unicast_src_ip", address("a source address"), "source address of unicast adverts", default_text="the interface's address"
 )
 PEERS: Final = Keyword(
     "unicast_peer",
     listing(_peers, "{ ADDRESS [min_ttl N] [max_ttl N] … }"),
-    "peers that get the adverts instead of the multicast group",
+    "peers to which adverts are sent by unicast instead of multicast; `min_ttl`, `max_ttl`: accepted TTL range of a "
+    "peer's adverts",
     again=Again.JOIN,
 )
 GROUP_ADDRESS: Final = Keyword(
     "mcast_dst_ip",
     multicast(),
-    "multicast group of this instance",
+    "multicast group to which this instance sends its adverts",
     default_text="`vrrp_mcast_group4` or `vrrp_mcast_group6` of `global_defs`",
 )
-PREEMPT: Final = Keyword("preempt", flag(), "the default, kept for old files")
+PREEMPT: Final = Keyword(
+    "preempt", flag(), "take over from a master with a lower priority; this is the default, and the keyword exists for old files"
+)
 PREEMPT_DELAY: Final = Keyword(
     "preempt_delay",
     seconds(0, 1000, "a delay"),
-    "wait before taking over from a lower master",
+    "delay before taking over from a master with a lower priority",
     target="preempt_delay_s",
     resets=True,
 )
 USUAL_WAIT_S: Final = 60
-"""Of ``preempt_when_synced`` without a value."""
+"""The timeout of ``preempt_when_synced`` without a value."""
 PREEMPT_WHEN_SYNCED: Final = Keyword(
-    "preempt_when_synced", seconds_or(USUAL_WAIT_S, 1, 1000), "take over from a lower master when its connections are here, or after so many seconds",
+    "preempt_when_synced", seconds_or(USUAL_WAIT_S, 1, 1000), "take over from a master with a lower priority only when its connections have been synced to this node, or after "
+    "this timeout",
     target="preempt_when_synced_s", default_text=f"{USUAL_WAIT_S} without a value", since=OURS,
 )  # fmt: skip
 PREEMPT_FAILING: Final = Keyword(
-    "preempt_failing_master", flag(), "a tracker with a weight that fails means priority 1, and such a master is preempted in spite of nopreempt",
+    "preempt_failing_master", flag(), "lower the priority to 1 when a weighted tracker fails, and preempt a master in that state despite `nopreempt`",
     since=OURS,
 )  # fmt: skip
-SYNC_INTERFACE: Final = Keyword("lvs_sync_daemon_interface", interface(), "connection synchronisation with this instance's role")
+SYNC_INTERFACE: Final = Keyword(
+    "lvs_sync_daemon_interface",
+    interface(),
+    "obsolete form of `lvs_sync_daemon`: sync connections over this interface, from the master of this instance",
+)
 
 _INSTANCE_ROWS: tuple[Keyword[Any], ...] = (
     STATE,
@@ -199,22 +229,22 @@ _INSTANCE_ROWS: tuple[Keyword[Any], ...] = (
     EXCLUDED,
     DUAL_STACK,
     SOURCE,
-    Keyword("mcast_src_ip", address("a source address"), "source of multicast adverts", sets="unicast_src_ip"),
+    Keyword("mcast_src_ip", address("a source address"), "source address of multicast adverts", sets="unicast_src_ip"),
     PEERS,
     GROUP_ADDRESS,
-    Keyword("nopreempt", flag(value=False), "stay backup when returning with a higher priority", sets="preempt"),
+    Keyword("nopreempt", flag(value=False), "do not take over from a working master, even with a higher priority; requires `state BACKUP`", sets="preempt"),
     PREEMPT,
     PREEMPT_DELAY,
     PREEMPT_WHEN_SYNCED,
     PREEMPT_FAILING,
     *TRACKS.values(),
-    Keyword("dont_track_primary", flag(value=False), "do not go to FAULT with the own interface", target="track_primary"),
+    Keyword("dont_track_primary", flag(value=False), "do not enter FAULT when the instance's own interface goes down", target="track_primary"),
     *GARP_ROWS,
     SMTP_ALERT,
     SYNC_INTERFACE,
     Keyword(
-        "lvs_sync_daemon_inteface", interface(), "the misprint of an old user guide", alias_of="lvs_sync_daemon_interface",
-        note="'lvs_sync_daemon_inteface' is a misprint that keepalived ignores; it is taken as it was meant",
+        "lvs_sync_daemon_inteface", interface(), "misspelling of lvs_sync_daemon_interface from an old user guide", alias_of="lvs_sync_daemon_interface",
+        note="'lvs_sync_daemon_inteface' is a typo that keepalived ignores; Relevo treats it as 'lvs_sync_daemon_interface'",
     ),
     *NOTIFIES,
     *LINK_ROWS,
@@ -229,4 +259,9 @@ VRRP_INSTANCE: Final = Block(
 )
 
 
-INSTANCES: Final[Keyword[Any]] = Keyword("vrrp_instance", in_braces(VRRP_INSTANCE), "a virtual router", again=Again.EACH)
+INSTANCES: Final[Keyword[Any]] = Keyword(
+    "vrrp_instance",
+    in_braces(VRRP_INSTANCE),
+    "VRRP virtual router: a set of VIPs that the elected master holds",
+    again=Again.EACH,
+)

@@ -1,4 +1,4 @@
-"""``interface_up_down_delays``: how long an interface must be down, or up, before it counts.
+"""``interface_up_down_delays``: how long an interface must be down, or up, before the change takes effect.
 
 ::
 
@@ -6,8 +6,8 @@
         eth0 0.5 2
     }
 
-A link that flaps causes no transition then. No delay is so long that a backup takes over before the master knows that it is in
-FAULT: two nodes would have the addresses.
+A flapping link then causes no transition. The down delay is capped so that the master enters FAULT before a backup takes over;
+otherwise both nodes would hold the VIPs.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ MAX_LINK_DELAY_S: Final = 255.0
 def _delay(line: Cursor) -> LinkDelay:
     name = interface().read(line)
     down_s = line.seconds(0, MAX_LINK_DELAY_S, "a delay")
-    # Without a second number keepalived's manual takes the first again, and its program 0. The manual counts here.
+    # The default up delay is the down delay in keepalived's manual, but 0 in its code. Relevo follows the manual.
     up_s = line.seconds(0, MAX_LINK_DELAY_S, "a delay") if line.more() else down_s
     return LinkDelay(name, down_s, up_s)
 
@@ -42,15 +42,16 @@ def _delays(cursor: Cursor) -> tuple[Located[LinkDelay], ...]:
 LINK_DELAYS: Final = Keyword(
     "interface_up_down_delays",
     Argument(_delays, "{ INTERFACE DOWN [UP] … }", "s", f"0..{MAX_LINK_DELAY_S:g}", takes_block=True),
-    "how long interfaces must be down, or up, before it counts: one that flaps causes no transition",
+    "time for which an interface must stay down (DOWN) or up (UP) before VRRP reacts, so that a flapping link causes "
+    "no transition",
     again=Again.JOIN,
 )
 
 
 def link_delays(root: Fields, instances: Sequence[VrrpInstance]) -> tuple[LinkDelay, ...]:
-    """Return the delays of each interface; the last line about one counts."""
+    """Return the delays of each interface. The last line for an interface wins."""
     delays: dict[str, LinkDelay] = {}
-    waits: dict[str, float] = {}  # how long the most impatient backup waits at least, by interface
+    waits: dict[str, float] = {}  # the shortest time before a backup takes over, by interface
     for instance in instances:
         wait_s = (instance.down_timer_adverts - 1) * instance.advert_interval_s
         waits[instance.interface] = min(wait_s, waits.get(instance.interface, wait_s))
@@ -58,8 +59,8 @@ def link_delays(root: Fields, instances: Sequence[VrrpInstance]) -> tuple[LinkDe
         delay = line.value
         most = waits.get(delay.interface, delay.down_s)
         if delay.down_s > most:
-            message = f"a backup would take over before {delay.interface} counts as down: a down delay of {most:g} s is used"
-            hint = "the delay is shorter than the adverts that may be missed"
+            message = f"the down delay of {delay.interface} is so long that a backup would take over first: {most:g} s is used"
+            hint = "use at most (down_timer_adverts - 1) * advert_int"
             root.findings.add(Severity.WARNING, line.at.place(1), message, hint, LINK_DELAYS.key)
             delay = msgspec.structs.replace(delay, down_s=most)
         delays[delay.interface] = delay

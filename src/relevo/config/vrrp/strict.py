@@ -1,4 +1,4 @@
-"""``vrrp_strict``: an instance that keeps to the RFC, with a finding for each setting that does not.
+"""``vrrp_strict``: enforces RFC compliance on an instance, with a diagnostic for each setting that violates it.
 
 ::
 
@@ -6,8 +6,8 @@
         vrrp_strict
     }
 
-Many files have the line without need: an example that keepalived's packages installed for years has it, and its readers wonder
-why their addresses do not answer (see ``accept``). The findings therefore name each thing that the line takes away.
+Many files have this line unnecessarily, because keepalived's packaged example had it for years. It makes the VIPs unreachable
+(see ``accept_mode``), which surprises users, so the diagnostics name every setting that it overrides.
 """
 
 from __future__ import annotations
@@ -28,17 +28,24 @@ DOWN_TIMER_ADVERTS: Final = 3
 """RFC 9568 §6.1: the master-down interval is three advert intervals and the skew time."""
 
 VRRP_STRICT: Final = Keyword(
-    "vrrp_strict", flag(), "keep to the RFC: no authentication, no preempt_delay, no_accept; MASTER only with 255"
+    "vrrp_strict",
+    flag(),
+    "enforce the VRRP RFC in all instances: no authentication, no preempt_delay, packets to the VIPs are dropped by "
+    "default, and `state MASTER` requires priority 255",
 )
 STRICT: Final = Keyword(
-    "strict_mode", boolean(), "keep to the RFC; also: no packets for the addresses", inherits=("global_defs.vrrp_strict",)
+    "strict_mode",
+    boolean(),
+    "enforce the VRRP RFC in this instance: no authentication, no preempt_delay, packets to the VIPs are dropped by "
+    "default, and `state MASTER` requires priority 255",
+    inherits=("global_defs.vrrp_strict",),
 )
 
 
 def keep_to_the_rfc(instance: VrrpInstance, fields: Fields) -> VrrpInstance:
-    """Return the instance with the settings that strict mode allows. ``Rejected`` if it cannot be one."""
+    """Return the instance with the settings that strict mode allows. Raise ``Rejected`` if it cannot comply."""
     if not instance.addresses:
-        message = f"vrrp_instance '{instance.name}' has no address in strict mode: left out; keepalived stops VRRP"
+        message = f"vrrp_instance '{instance.name}' has no address, which strict mode requires: ignored; keepalived stops VRRP"
         fields.report(Severity.ERROR, "name", message, "add a virtual_ipaddress block")
         raise Rejected
     _report_overruled(instance, fields)
@@ -55,27 +62,33 @@ def keep_to_the_rfc(instance: VrrpInstance, fields: Fields) -> VrrpInstance:
 
 
 def _report_overruled(instance: VrrpInstance, fields: Fields) -> None:
-    """Warn of each setting of the instance that the RFC does not have."""
+    """Warn about each setting of the instance that the RFC does not allow."""
 
     def warn(keyword: str, message: str, hint: str = "remove the line") -> None:
         fields.report(Severity.WARNING, keyword, message, hint)
 
     if instance.starts_as_master != (instance.priority == PRIORITY_OWNER):
-        warn("state", "in strict mode only a node with priority 255 is declared MASTER", "write state BACKUP, or priority 255")
+        warn(
+            "state", "in strict mode, state MASTER and priority 255 must be used together", "write state BACKUP, or priority 255"
+        )
     if instance.authentication is not None:
-        warn("authentication", "strict mode has no authentication: adverts have none", "remove the block or vrrp_strict")
-    if instance.unicast_peers:  # Debian 12 and 13 run them: vrrp_complete_instance looks at a flag before it sets it
-        message = "the RFC has no unicast peers: used as by keepalived 2.2.7 to 2.3, other releases stop VRRP"
+        warn(
+            "authentication",
+            "strict mode does not allow authentication: adverts are not authenticated",
+            "remove the block or vrrp_strict",
+        )
+    if instance.unicast_peers:  # Debian 12 and 13 allow them: vrrp_complete_instance tests a flag before it sets it
+        message = "the RFC does not allow unicast peers: Relevo uses them, like keepalived 2.2.7 to 2.3; other releases stop VRRP"
         warn("unicast_peer", message, "remove vrrp_strict or the peers")
     if instance.preempt_delay_s:
-        warn("preempt_delay", "strict mode has no preempt_delay: ignored")
+        warn("preempt_delay", "strict mode does not allow preempt_delay: ignored")
     if instance.down_timer_adverts != DOWN_TIMER_ADVERTS:
-        warn("down_timer_adverts", "in strict mode three adverts may be missed: ignored")
-    # Defaults and inherited values of the rest are overruled without a warning.
+        warn("down_timer_adverts", "strict mode requires down_timer_adverts 3: ignored")
+    # For the remaining keywords, defaults and inherited values are overridden without a warning.
     for keyword in ("garp_lower_prio_repeat", "garp_lower_prio_delay"):
         if fields.get(keyword):
-            warn(keyword, f"strict mode has no {keyword}: ignored")
+            warn(keyword, f"strict mode does not allow {keyword}: ignored")
     if fields.get("lower_prio_no_advert") is False:
-        warn("lower_prio_no_advert", "in strict mode adverts of lower priority are not answered")
+        warn("lower_prio_no_advert", "strict mode requires lower_prio_no_advert on: ignored")
     if fields.get("higher_prio_send_advert"):
-        warn("higher_prio_send_advert", "strict mode sends no more advert before giving way")
+        warn("higher_prio_send_advert", "strict mode does not allow higher_prio_send_advert: ignored")

@@ -10,7 +10,7 @@
         notify_master /usr/local/bin/all-here.sh
     }
 
-An instance is in one group at most. A group that lists instances which do not exist goes on with the others.
+An instance belongs to at most one group. Unknown instances are ignored, and the group keeps its other members.
 """
 
 from __future__ import annotations
@@ -31,9 +31,11 @@ from relevo.config.vrrp.advanced_keywords import PRIORITY_CHANGES
 from relevo.config.vrrp.keywords import NOTIFIES, PREEMPT_FAILING, SMTP_ALERT
 from relevo.model import SyncGroup, VrrpInstance, VrrpNotify
 
-MEMBERS: Final = Keyword("group", word_list("INSTANCE"), "the instances that move together", again=Again.FIRST)
+MEMBERS: Final = Keyword("group", word_list("INSTANCE"), "names of the VRRP instances in the sync group", again=Again.FIRST)
 
-TRACKING_WEIGHT: Final = Keyword("sync_group_tracking_weight", flag(), "weights of trackers count for the members")
+TRACKING_WEIGHT: Final = Keyword(
+    "sync_group_tracking_weight", flag(), "apply the weights of trackers in the member instances of the sync group"
+)
 
 VRRP_SYNC_GROUP: Final = Block(
     "vrrp_sync_group",
@@ -64,16 +66,16 @@ def sync_groups(root: Fields, defaults: Fields, instances: set[str]) -> tuple[tu
         fields.above = NO_BLOCKS.with_block(defaults)
         name = name_of(fields)
         if name in groups:
-            message = f"vrrp_sync_group '{name}' is there already: left out"
+            message = f"duplicate vrrp_sync_group '{name}': ignored"
             fields.report(Severity.ERROR, "name", message, "rename one of the two")
             continue
         members = _members(fields, instances, taken)
         if not members:
-            message = f"vrrp_sync_group '{name}' has no members: left out"
-            fields.report(Severity.ERROR, "name", message, "list them in group { … }")
+            message = f"vrrp_sync_group '{name}' has no members: ignored"
+            fields.report(Severity.ERROR, "name", message, "list its instances in group { … }")
             continue
         if len(members) == 1:
-            message = f"vrrp_sync_group '{name}' has one member: there is nothing to synchronise"
+            message = f"vrrp_sync_group '{name}' has only one member: there is nothing to synchronise"
             fields.report(Severity.NOTE, "name", message, "list another instance, or remove the group")
         taken.update(dict.fromkeys(members, name))
         groups[name] = fields.into(SyncGroup, name=name, members=members, notify=fields.into(VrrpNotify)), fields
@@ -85,7 +87,7 @@ def with_settings_of_groups(
 ) -> tuple[VrrpInstance, ...]:
     """Give each instance the ``notify_priority_changes`` of its group, unless it has its own in ``blocks``.
 
-    ``preempt_failing_master`` of one member holds for all: a group that is preempted in part does not move.
+    ``preempt_failing_master`` on one member applies to all, because a group fails over only if every member is preempted.
     """
     settings: dict[str, dict[str, bool]] = {instance.name: {} for instance in instances}
     for group, fields in groups:
@@ -102,16 +104,16 @@ def _members(fields: Fields, instances: set[str], taken: dict[str, str]) -> tupl
     named: tuple[str, ...] = fields.given(MEMBERS, ())
     for member in dict.fromkeys(named):
         if member not in instances:
-            message = f"vrrp_instance '{member}' does not exist: left out of the group"
-            fields.report(Severity.ERROR, MEMBERS.key, message, "name an instance of this file")
+            message = f"vrrp_instance '{member}' does not exist: it is not added to the group"
+            fields.report(Severity.ERROR, MEMBERS.key, message, "use the name of an existing instance")
         elif member in taken:
-            message = f"'{member}' is in group '{taken[member]}' already: left out"
-            fields.report(Severity.ERROR, MEMBERS.key, message, "an instance is in one group")
+            message = f"'{member}' is already in group '{taken[member]}': it is not added to this group"
+            fields.report(Severity.ERROR, MEMBERS.key, message, "list each instance in only one group")
         else:
             members.append(member)
     return tuple(members)
 
 
 SYNC_GROUPS: Final[Keyword[Any]] = Keyword(
-    "vrrp_sync_group", in_braces(VRRP_SYNC_GROUP), "instances that move together", again=Again.EACH
+    "vrrp_sync_group", in_braces(VRRP_SYNC_GROUP), "group of VRRP instances that always fail over together", again=Again.EACH
 )

@@ -1,4 +1,4 @@
-"""Interfaces that an instance makes for its addresses: ``use_vmac``, ``use_ipvlan`` and what belongs to them.
+"""The keywords for the interfaces that an instance creates for its VIPs: ``use_vmac``, ``use_ipvlan`` and related ones.
 
 ::
 
@@ -8,8 +8,7 @@
         vmac_xmit_base
     }
 
-The words behind the keywords have no order: each is known by its form. ``virtual_links`` says which address is on which
-interface.
+The arguments may come in any order; each is recognised by its form. ``virtual_links`` assigns the VIPs to the interfaces.
 """
 
 from __future__ import annotations
@@ -28,12 +27,12 @@ _OCTET: Final = "[0-9A-Fa-f]{1,2}"
 _HARDWARE: Final = rf"{_OCTET}(:{_OCTET}){{4}}(:{_OCTET})?:?"
 _LIKE_AN_ADDRESS: Final = r"[0-9a-fA-F.:]*[.:][0-9a-fA-F.:]*(/\d+)?"
 _VIRTUAL_ROUTER: Final = ("00:00:5e:00:01", "00:00:5e:00:02")
-"""The first five octets of the hardware addresses of virtual routers (RFC 9568 §7.3)."""
+"""The first five octets of the VRRP virtual MAC addresses (RFC 9568 §7.3)."""
 MODES: Final = ("bridge", "private", "vepa")
 
 
 class Vmac(msgspec.Struct, frozen=True):
-    """``use_vmac``: the name and hardware address as given, the latter with five or six octets."""
+    """The arguments of ``use_vmac``. The MAC address has five or six octets."""
 
     name: str = ""
     hardware_address: str = ""
@@ -56,7 +55,11 @@ def _vmac(cursor: Cursor) -> Vmac:
         if ":" in word:
             _set_once(cursor, options, "hardware_address", _hardware_address(cursor, word))
         elif word == "netlink_notify_msg":
-            cursor.report(Severity.NOTE, "netlink_notify_msg has no effect here: nothing waits for that message", "remove it")
+            cursor.report(
+                Severity.NOTE,
+                "netlink_notify_msg has no effect in Relevo, which does not wait for that message",
+                "remove the option",
+            )
         elif word == "group":
             options["group"] = _group(cursor)
         else:
@@ -82,7 +85,8 @@ def _ipvlan(cursor: Cursor) -> Ipvlan:
 def _set_once(cursor: Cursor, options: dict[str, Any], field: str, value: str) -> None:
     """Keep the first valid value of a field. An invalid one is empty, and has been reported."""
     if value and field in options:
-        cursor.warn(f"{field.replace('_', ' ')} is given already: '{value}' is ignored", "remove one of the two")
+        what = "MAC address" if field == "hardware_address" else field
+        cursor.warn(f"the {what} is already set: '{value}' is ignored", "remove one of the two")
     elif value:
         options[field] = value
 
@@ -92,23 +96,23 @@ def _name(cursor: Cursor, word: str) -> str:
         word = cursor.word("an interface")
     if 0 < len(word) <= MAX_INTERFACE_NAME and word not in (".", "..") and not set(word) & set("/: \t\n"):
         return word
-    cursor.report(Severity.ERROR, f"'{word}' is no interface's name: ignored", f"names have 1 to {MAX_INTERFACE_NAME} characters")
+    cursor.report(Severity.ERROR, f"invalid interface name '{word}': ignored", f"names have 1 to {MAX_INTERFACE_NAME} characters")
     return ""
 
 
 def _hardware_address(cursor: Cursor, word: str) -> str:
     if re.fullmatch(_HARDWARE, word) is None:
         hint = "write five or six octets, such as 02:00:00:00:00:01"
-        cursor.report(Severity.ERROR, f"'{word}' is no hardware address: ignored", hint)
+        cursor.report(Severity.ERROR, f"invalid MAC address '{word}': ignored", hint)
         return ""
     octets = [int(octet, 16) for octet in word.rstrip(":").split(":")]
     text = ":".join(f"{octet:02x}" for octet in octets)
     if octets[0] & 1:  # the multicast bit (IEEE 802)
-        cursor.report(Severity.ERROR, f"{text} is a multicast address: ignored", "make the first octet an even number")
+        cursor.report(Severity.ERROR, f"{text} is a multicast MAC address: ignored", "make the first octet an even number")
         return ""
     if text.startswith(_VIRTUAL_ROUTER):
-        hint = "leave it out: it follows virtual_router_id"
-        cursor.report(Severity.ERROR, f"{text} is a virtual router's own address: ignored", hint)
+        hint = "omit it: the virtual MAC address is derived from virtual_router_id"
+        cursor.report(Severity.ERROR, f"{text} is in the range reserved for VRRP virtual MAC addresses: ignored", hint)
         return ""
     return text
 
@@ -117,9 +121,11 @@ def _group(cursor: Cursor) -> int | None:
     word = cursor.value_of("group", "a number")
     if is_decimal(word, MAX_UINT):
         return int(word)
-    if word == "default":  # the one name that every machine has; others are in a file of iproute2
+    if word == "default":  # the only name on every host; iproute2 defines the others in a file
         return 0
-    cursor.report(Severity.ERROR, f"group '{word}' is not known: that of the interface is used", "write its number")
+    cursor.report(
+        Severity.ERROR, f"unknown interface group '{word}': the group of the base interface is used", "use the group number"
+    )
     return None
 
 
@@ -127,25 +133,35 @@ def _prefix(cursor: Cursor) -> str:
     word = cursor.word("a prefix")
     if 0 < len(word) < MAX_INTERFACE_NAME and not set(word) & set("/: \t\n"):
         return word
-    raise cursor.reject(f"'{word}' is no beginning of an interface's name", "write a short word")
+    raise cursor.reject(f"invalid interface name prefix '{word}'", "use a short word without '/', ':' or spaces")
 
 
 PREFIX: Final = Keyword(
-    "vmac_prefix", Argument(_prefix, "PREFIX"), "begin the names of VMAC interfaces with this", default="vrrp"
+    "vmac_prefix", Argument(_prefix, "PREFIX"), "prefix of the generated names of VMAC (macvlan) interfaces", default="vrrp"
 )
 ADDRESS_PREFIX: Final = Keyword(
-    "vmac_addr_prefix", Argument(_prefix, "PREFIX"), "the same, of addresses on other interfaces", default_text="`vmac_prefix`"
+    "vmac_addr_prefix",
+    Argument(_prefix, "PREFIX"),
+    "prefix of the names of the VMAC interfaces for VIPs that are not on the instance's interface",
+    default_text="`vmac_prefix`",
 )
 VMAC: Final = Keyword(
-    "use_vmac", Argument(_vmac, "[[name] INTERFACE] [HARDWARE-ADDRESS] [netlink_notify_msg] [group N]"),
-    "addresses are on a macvlan with the virtual hardware address",
+    "use_vmac", Argument(_vmac, "[[name] INTERFACE] [MAC-ADDRESS] [netlink_notify_msg] [group N]"),
+    "put the VIPs on a macvlan interface with the VRRP virtual MAC address (VMAC), so that the MAC address survives a failover",
 )  # fmt: skip
-VMAC_ADDRESSES: Final = Keyword("use_vmac_addr", flag(), "the same for addresses on other interfaces")
+VMAC_ADDRESSES: Final = Keyword(
+    "use_vmac_addr", flag(), "also create VMAC (macvlan) interfaces for the VIPs that are not on the instance's interface"
+)
 ON_BASE: Final = Keyword(
-    "vmac_xmit_base", flag(), "adverts have the interface's own hardware address", default_text="{}; on with unicast peers"
+    "vmac_xmit_base",
+    flag(),
+    "with `use_vmac`, send adverts from the base interface, with its own MAC address",
+    default_text="{}; on with unicast peers",
 )
 IPVLAN: Final = Keyword(
-    "use_ipvlan", Argument(_ipvlan, "[[name] INTERFACE] [ADDRESS] [bridge|private|vepa] [group N]"), "addresses are on an ipvlan"
+    "use_ipvlan",
+    Argument(_ipvlan, "[[name] INTERFACE] [ADDRESS] [bridge|private|vepa] [group N]"),
+    "put the VIPs on an ipvlan interface, which shares the MAC address of the base interface",
 )
 
 GLOBAL_ROWS: Final[tuple[Keyword[Any], ...]] = (PREFIX, ADDRESS_PREFIX)

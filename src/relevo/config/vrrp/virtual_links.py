@@ -1,4 +1,4 @@
-"""Works out the macvlans and ipvlans of a VRRP instance, and moves its virtual addresses onto them.
+"""Determines the macvlans and ipvlans of a VRRP instance, and assigns its VIPs to them.
 
     vrrp_instance VI_1 {
         interface eth0
@@ -12,10 +12,10 @@ address of its base interface, for networks that allow only one on each port. Ad
 
 - An address on the instance's interface, of the same IP version as the adverts, goes to the main link: that of ``use_vmac`` or
   ``use_ipvlan``.
-- Any other address gets a macvlan for its interface and IP version if ``use_vmac_addr``, or its own ``use_vmac``, asks for it.
+- Any other address gets a macvlan for its interface and IP version if ``use_vmac_addr``, or its own ``use_vmac``, requests one.
 
 With ``dual_stack`` the main link takes both versions. The virtual MAC address of the other version belongs to another virtual
-router, which may exist on the LAN, and no advert would remind the switches of it.
+router, which may exist on the LAN, and no advert would refresh it in the switches.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def with_links(instance: VrrpInstance, fields: Fields, names: LinkNames) -> Vrrp
     excluded = tuple(map(placer.place, instance.excluded_addresses))
     links = (*((main,) if main else ()), *placer.links.values())
     if not links and fields.effective(ON_BASE):
-        fields.report(Severity.WARNING, ON_BASE.key, "vmac_xmit_base is for use_vmac: ignored", "remove the line")
+        fields.report(Severity.WARNING, ON_BASE.key, "vmac_xmit_base requires use_vmac: ignored", "remove the line")
     advert_link = _advert_link(instance, fields, main)
     return replace(instance, addresses=addresses, excluded_addresses=excluded, virtual_links=links, advert_link=advert_link)
 
@@ -60,15 +60,15 @@ def _main_link(instance: VrrpInstance, fields: Fields, names: LinkNames) -> Virt
         return None
     keyword: Keyword[Any] = VMAC if vmac is not None else IPVLAN
     if vmac is not None and ipvlan is not None:
-        fields.report(Severity.WARNING, IPVLAN.key, "use_vmac is given as well: use_ipvlan is ignored", "remove one of the two")
+        fields.report(Severity.WARNING, IPVLAN.key, "use_vmac is also set: use_ipvlan is ignored", "remove one of the two")
     if INTERFACE.key not in fields:
-        message = f"{keyword.name} needs an interface to be made on: ignored, as in keepalived"
+        message = f"{keyword.name} requires a base interface: ignored, as in keepalived"
         fields.report(Severity.WARNING, keyword.key, message, "write interface NAME")
         return None
     ipv6 = instance.is_ipv6
     name = names.choose(chosen.name, instance.virtual_router_id, ipv6=ipv6)
     if chosen.name not in ("", name):
-        message = f"another instance has the interface {chosen.name}: {name} is used"
+        message = f"interface name {chosen.name} is already used by another instance: {name} is used"
         fields.report(Severity.ERROR, keyword.key, message, "choose another name")
     if vmac is not None:
         return _macvlan(name, instance.interface, instance, vmac, ipv6=ipv6)
@@ -77,17 +77,19 @@ def _main_link(instance: VrrpInstance, fields: Fields, names: LinkNames) -> Virt
 
 def _macvlan(name: str, base: str, instance: VrrpInstance, vmac: Vmac, *, ipv6: bool) -> VirtualLink:
     hardware_address = vmac.hardware_address or virtual_hardware_address(instance.virtual_router_id, ipv6=ipv6)
-    if hardware_address.count(":") == 4:  # with five octets the router id is the sixth, so all instances can have the same line
+    if hardware_address.count(":") == 4:  # the VRID becomes the sixth octet, so all instances can use the same line
         hardware_address += f":{instance.virtual_router_id:02x}"
     return VirtualLink(name=name, base=base, hardware_address=hardware_address, group=vmac.group)
 
 
 def _ipvlan(name: str, instance: VrrpInstance, fields: Fields, ipvlan: Ipvlan) -> VirtualLink:
     if not instance.is_ipv6 and not ipvlan.address:
-        message = "keepalived needs an address of the ipvlan itself for IPv4, and is in FAULT without; here it is not needed"
-        fields.report(Severity.NOTE, IPVLAN.key, message, "adverts have the address of the interface")
+        message = (
+            "for IPv4, keepalived requires an address on the ipvlan and enters FAULT without one; Relevo does not require it"
+        )
+        fields.report(Severity.NOTE, IPVLAN.key, message, "Relevo sends adverts from the address of the base interface")
     elif ipvlan.address:
-        message = f"{ipvlan.address} is not set: adverts have the address of the interface"
+        message = f"{ipvlan.address} is not added to the ipvlan: adverts are sent from the address of the base interface"
         fields.report(Severity.NOTE, IPVLAN.key, message, "remove the address, or write unicast_src_ip")
     return VirtualLink(name=name, base=instance.interface, kind=LinkKind.IPVLAN, mode=ipvlan.mode, group=ipvlan.group)
 
@@ -98,11 +100,11 @@ def _advert_link(instance: VrrpInstance, fields: Fields, main: VirtualLink | Non
         return ""
     on_base = fields.effective(ON_BASE)
     if on_base and fields.effective(STRICT):
-        message = "in strict mode adverts have the virtual hardware address: vmac_xmit_base is ignored, as in keepalived"
+        message = "strict mode requires adverts from the virtual MAC address: vmac_xmit_base is ignored, as in keepalived"
         fields.report(Severity.WARNING, ON_BASE.key, message, "remove the line")
         on_base = False
     if instance.unicast_peers and not on_base:  # a unicast packet must leave by the interface that has its source address
-        message = "unicast adverts are sent by the interface itself, as with vmac_xmit_base"
+        message = "unicast adverts are sent from the base interface, as with vmac_xmit_base"
         fields.report(Severity.NOTE, VMAC.key, message, "write vmac_xmit_base")
         return ""
     return "" if on_base else main.name
@@ -122,7 +124,7 @@ class _AddressPlacer:
         """Return the address with its link as the device."""
         base, ipv6 = address.device or self._instance.interface, ":" in address.address
         main = self._main_link
-        # An ipvlan has no virtual MAC address, which has a version.
+        # An ipvlan has no virtual MAC address, so it is not tied to an IP version.
         takes_both_versions = main is not None and (main.kind is LinkKind.IPVLAN or self._dual_stack)
         fits_main = base == self._instance.interface and (ipv6 is self._instance.is_ipv6 or takes_both_versions)
         if fits_main and main is not None:
@@ -140,7 +142,7 @@ class _AddressPlacer:
 
 
 class LinkNames(msgspec.Struct, eq=False):
-    """Hands out unique names for the links of all instances. The default is keepalived's: ``vrrp.51`` for router id 51."""
+    """Allocates unique names for the links of all instances. The default is keepalived's: ``vrrp.51`` for router id 51."""
 
     prefix: str
     address_prefix: str = ""
@@ -152,7 +154,7 @@ class LinkNames(msgspec.Struct, eq=False):
 
     @classmethod
     def of(cls, defaults: Fields, instances: Sequence[Fields]) -> LinkNames:
-        """Start with the prefixes of ``global_defs``, and reserve the names that the instances have written."""
+        """Create the allocator with the prefixes of ``global_defs``, and reserve the explicitly configured names."""
         links = (fields.given(row) for fields in instances for row in (VMAC, IPVLAN))
         reserved = {link.name for link in links if link is not None}
         return cls(defaults.effective(PREFIX), defaults.given(ADDRESS_PREFIX, ""), reserved)
@@ -179,5 +181,5 @@ class LinkNames(msgspec.Struct, eq=False):
 
 
 def _fit(prefix: str, suffix: str) -> str:
-    """Return a name within the kernel's limit. The prefix is cut, because the suffix tells the links apart."""
+    """Return a name within the kernel's length limit. The prefix is truncated, because the suffix distinguishes the links."""
     return prefix[: MAX_INTERFACE_NAME - len(suffix)] + suffix

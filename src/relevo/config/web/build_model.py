@@ -1,4 +1,4 @@
-"""The ``web`` block → the model: what can be reached from elsewhere is encrypted, and asks who is there."""
+"""Builds the model of the ``web`` block. A non-loopback listener requires TLS and authentication."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from relevo.model.web import Web
 
 
 def web(root: Fields) -> Web | None:
-    """Return what the block says; ``None`` without one, or if nothing is left to listen at."""
+    """Return the web settings, or ``None`` if there is no block or no usable listener."""
     fields: Fields | None = root.given(WEB)
     if fields is None:
         return None
@@ -20,12 +20,17 @@ def web(root: Fields) -> Web | None:
     if not listen and SOCKET.key not in fields:
         listen = (LOCAL,)
     if KEY.key in fields and CERTIFICATE.key not in fields:
-        fields.report(Severity.WARNING, KEY.key, "'key' without a certificate: ignored", "write certificate FILE")
+        fields.report(Severity.WARNING, KEY.key, "'key' requires a certificate: ignored", "write certificate FILE")
     lacking = " and ".join(row.name for row in (CERTIFICATE, READ_TOKEN) if row.key not in fields)
     open_to_others = [endpoint for endpoint in listen if not ip_address(endpoint.address).is_loopback]
     if lacking and open_to_others:
-        message = f"{open_to_others[0]} can be reached from other machines, which needs {lacking}: left out"
-        fields.report(Severity.ERROR, LISTEN.key, message, "or listen at 127.0.0.1, behind a server of yours that does both")
+        message = f"listen {open_to_others[0]} is reachable from other hosts, which requires {lacking}: ignored"
+        fields.report(
+            Severity.ERROR,
+            LISTEN.key,
+            message,
+            f"add {lacking}, or listen on 127.0.0.1 behind a reverse proxy that provides TLS and authentication",
+        )
         listen = tuple(endpoint for endpoint in listen if endpoint not in open_to_others)
     if not listen and SOCKET.key not in fields:
         return None

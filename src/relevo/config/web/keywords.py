@@ -1,4 +1,4 @@
-"""``web``: the dashboard, the API and metrics. keepalived has nothing of it.
+"""``web``: the dashboard, the API and metrics. keepalived has no equivalent.
 
 ::
 
@@ -10,7 +10,7 @@
         socket /run/relevo/web.sock
     }
 
-An empty block is for this machine alone, at ``LOCAL``.
+An empty block listens only on loopback, at ``LOCAL``.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from relevo.model import Endpoint
 from relevo.model.web import DEFAULT_PORT, Web
 
 LOCAL: Final = Endpoint("127.0.0.1", DEFAULT_PORT)
-"""Where the pages are if the block does not say it."""
+"""The default listen address."""
 
 
 def _listen(cursor: Cursor) -> tuple[Endpoint, ...]:
@@ -36,61 +36,74 @@ def _listen(cursor: Cursor) -> tuple[Endpoint, ...]:
 def _socket(cursor: Cursor) -> tuple[str, ...]:
     path = cursor.word("a path")
     if not path.startswith("/"):
-        raise cursor.reject(f"'{path}' is no full path", "begin it with /", word=1)
+        raise cursor.reject(f"'{path}' is not an absolute path", "start the path with /", word=1)
     return (path,)
 
 
 def _names(cursor: Cursor) -> tuple[str, ...]:
-    # Names of hosts have no case (RFC 4343), and browsers send them in small letters.
+    # Host names are case-insensitive (RFC 4343), and browsers send them in lower case.
     return (cursor.word("a name").lower(), *(str(word).lower() for word in cursor.rest()))
 
 
 LISTEN: Final = Keyword(
     "listen",
     Argument(_listen, "ADDRESS [PORT]"),
-    "address of the dashboard, the API and metrics; one that is not of this machine alone needs a certificate and a read_token",
+    "address and port of the dashboard, API and metrics; a non-loopback address requires `certificate` and `read_token`",
     again=Again.JOIN,
-    default_text=f"{LOCAL.address} {LOCAL.port}, where there is no socket",
+    default_text=f"{LOCAL.address} {LOCAL.port}, unless a socket is set",
     since=OURS,
 )
 SOCKET: Final = Keyword(
     "socket",
     Argument(_socket, "PATH"),
-    "Unix socket for the same, of the daemon's user alone, who may change things too",
+    "Unix socket for the dashboard, API and metrics; only the daemon's user can connect, and has write access",
     target="sockets",
     again=Again.JOIN,
     default_text="none",
     since=OURS,
 )
-CERTIFICATE: Final = Keyword("certificate", text("a file"), "certificate of this node, for TLS", default_text="none", since=OURS)
-KEY: Final = Keyword("key", text("a file"), "its key", default_text="in the same file", since=OURS)
+CERTIFICATE: Final = Keyword("certificate", text("a file"), "TLS certificate of the web server", default_text="none", since=OURS)
+KEY: Final = Keyword(
+    "key",
+    text("a file"),
+    "private key of the web server's TLS certificate",
+    default_text="read from the certificate file",
+    since=OURS,
+)
 READ_TOKEN: Final = Keyword(
-    "read_token", text("a file"), "file with the token of those who may see everything", default_text="none is needed", since=OURS
+    "read_token",
+    text("a file"),
+    "file with the token that grants read access to the dashboard, API and metrics",
+    default_text="none: reading needs no token",
+    since=OURS,
 )
 WRITE_TOKEN: Final = Keyword(
     "write_token",
     text("a file"),
-    "file with the token of those who may drain servers, hand over and reload",
-    default_text="nobody may, but by the socket",
+    "file with the token that grants write access: draining servers, planned failover and reload",
+    default_text="none: write access only through the Unix socket",
     since=OURS,
 )
 HOST_NAMES: Final = Keyword(
     "host_name",
     Argument(_names, "NAME …"),
-    "names of this node in a browser, besides its addresses",
+    "host names under which browsers may reach the web server, in addition to its IP addresses",
     target="host_names",
     again=Again.JOIN,
     default_text="localhost",
     since=OURS,
 )
 KEEPALIVED_METRICS: Final = Keyword(
-    "keepalived_metrics", flag(), "metrics with the names of keepalived's exporters too, for their boards and rules", since=OURS
+    "keepalived_metrics",
+    flag(),
+    "also export metrics under the names that keepalived exporters use, for existing dashboards and alert rules",
+    since=OURS,
 )
 
 WEB: Final[Keyword[Any]] = Keyword(
     "web",
     in_braces(Block("web", (LISTEN, SOCKET, CERTIFICATE, KEY, READ_TOKEN, WRITE_TOKEN, HOST_NAMES, KEEPALIVED_METRICS), (Web,))),
-    "dashboard, API and metrics of this node",
+    "web server for the dashboard, API and metrics of this node",
     again=Again.JOIN,
     since=OURS,
 )

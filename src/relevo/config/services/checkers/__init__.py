@@ -1,9 +1,9 @@
-"""The kinds of checkers, one file each, which registers itself.
+"""The health check types. Each module registers its own type.
 
-A new checker is a new file here, which is imported below, and a type in ``model/checks``.
+To add a type, create a module here, import it below, and add a struct to ``model/checks``.
 """
 
-from relevo.config.services.checkers import agent, bfd, dns, file, http, misc, ping, smtp, tcp, udp  # noqa: F401 - they register
+from relevo.config.services.checkers import agent, bfd, dns, file, http, misc, ping, smtp, tcp, udp  # noqa: F401 - imported to register
 from relevo.config.services.checks import KINDS
 
 __all__ = ["KINDS"]

@@ -1,6 +1,6 @@
-"""``AGENT_CHECK``: a program on the server says how much the server takes, in the words of HAProxy's agent-check.
+"""``AGENT_CHECK``: an agent on the real server reports its weight and state, in HAProxy's agent-check protocol.
 
-keepalived has nothing of it. An agent that does not answer changes nothing: the other checks of the server say whether it lives.
+keepalived has no equivalent. An unresponsive agent changes nothing: the server's other checks determine whether it is up.
 
 ::
 
@@ -26,7 +26,7 @@ AGENT_CHECK: Final = Block(
     (
         *CONNECTION,
         *timing(retry=0),
-        Keyword("send", text("a line"), "line that the agent is sent", default_text="none", since=OURS),
+        Keyword("send", text("a line"), "line to send to the agent after connecting", default_text="none", since=OURS),
     ),
     (AgentCheck, CheckTiming),
 )
@@ -34,9 +34,19 @@ AGENT_CHECK: Final = Block(
 
 def _build(fields: Fields, common: Common) -> AgentCheck | None:
     if CONNECT_PORT.key not in fields:
-        fields.report(Severity.ERROR, "", "'AGENT_CHECK' without the port of the agent: left out", "write connect_port N")
+        fields.report(
+            Severity.ERROR, "", "AGENT_CHECK has no connect_port: the check is ignored", "add connect_port with the agent's port"
+        )
         return None
     return fields.into(AgentCheck, timing=common.timing, connect=common.connect, bind=common.bind)
 
 
-register(Kind("AGENT_CHECK", "weight and state that an agent on the server says", AGENT_CHECK, _build, since=OURS))
+register(
+    Kind(
+        "AGENT_CHECK",
+        "health check that reads the server's weight and state from an agent (HAProxy's agent-check protocol)",
+        AGENT_CHECK,
+        _build,
+        since=OURS,
+    )
+)

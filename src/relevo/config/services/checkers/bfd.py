@@ -19,22 +19,33 @@ from relevo.config.text.diagnostics import Severity
 from relevo.model.checks import BfdCheck
 
 SESSIONS: Final = "names of BFD sessions"
-"""Key of ``global_defs`` for the names of the declared sessions: they may be declared below."""
-NAME: Final = Keyword("name", text("a bfd_instance"), "the session", target="session", default_text="none: it is required")
-ALPHA: Final = Keyword("alpha", boolean(), "out of service until the session is up", inherits=from_server("alpha"))
+"""Key in ``global_defs`` for the names of all BFD sessions, which may be declared after the check."""
+NAME: Final = Keyword(
+    "name",
+    text("a bfd_instance"),
+    "name of the bfd_instance that the check follows",
+    target="session",
+    default_text="none (required)",
+)
+ALPHA: Final = Keyword(
+    "alpha",
+    boolean(),
+    "keep the real server out of service at startup until the BFD session is up",
+    inherits=from_server("alpha"),
+)
 BFD_CHECK: Final = Block("BFD_CHECK", (NAME, ALPHA), (BfdCheck,))
 
 
 def _build(fields: Fields, _common: Common) -> BfdCheck | None:
     name = fields.given(NAME)
     if name is None:
-        fields.report(Severity.ERROR, "", "'BFD_CHECK' without a bfd_instance: left out", "write name SESSION")
+        fields.report(Severity.ERROR, "", "BFD_CHECK has no bfd_instance name: the check is ignored", "write name SESSION")
         return None
     if name not in fields.above.value((("global_defs", SESSIONS),), ()):
-        message = f"there is no bfd_instance '{name}': the check is left out, as in keepalived"
+        message = f"bfd_instance '{name}' does not exist: the check is ignored, as in keepalived"
         fields.report(Severity.ERROR, NAME.key, message, f"declare bfd_instance {name} {{ neighbor_ip ADDRESS }}")
         return None
     return fields.into(BfdCheck, session=name)
 
 
-register(Kind("BFD_CHECK", "up while a BFD session is", BFD_CHECK, _build, over_network=False))
+register(Kind("BFD_CHECK", "health check that passes while a BFD session is up", BFD_CHECK, _build, over_network=False))

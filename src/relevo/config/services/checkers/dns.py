@@ -27,7 +27,7 @@ def _name(cursor: Cursor) -> str:
     try:
         encode_name(word)
     except ValueError as error:
-        raise cursor.reject(f"{error}: ignored", "such as example.org, or . for the root") from None
+        raise cursor.reject(f"{error}: ignored", "use a name such as example.org, or . for the root") from None
     return word
 
 
@@ -36,8 +36,8 @@ DNS_CHECK: Final = Block(
     (
         *CONNECTION,
         *timing(retry=3, delay_before_retry_s=None),
-        Keyword("type", words_for(RECORD_TYPES, "a record type", "TYPE"), "type of the records", target="record_type"),
-        Keyword("name", Argument(_name, "NAME"), "name that is asked for", target="domain", again=Again.FIRST),
+        Keyword("type", words_for(RECORD_TYPES, "a record type", "TYPE"), "record type of the DNS query", target="record_type"),
+        Keyword("name", Argument(_name, "NAME"), "domain name in the DNS query", target="domain", again=Again.FIRST),
     ),
     (DnsCheck, CheckTiming),
 )
@@ -47,4 +47,4 @@ def _build(fields: Fields, common: Common) -> DnsCheck:
     return fields.into(DnsCheck, timing=common.timing, connect=common.connect, bind=common.bind)
 
 
-register(Kind("DNS_CHECK", "up when a name server answers", DNS_CHECK, _build))
+register(Kind("DNS_CHECK", "health check that passes if the server answers a DNS query without an error", DNS_CHECK, _build))

@@ -30,14 +30,16 @@ def _weight(cursor: Cursor) -> tuple[int, bool]:
 
 
 FILE_WEIGHTS: Final = "weights of files"
-"""Key of ``global_defs`` for the weights of the declared files, by name: they may be declared below."""
-FILE: Final = Keyword("track_file", text("a track_file"), "the file", default_text="none: it is required")
+"""Key in ``global_defs`` for the weights of all tracked files by name. A file may be declared after the check."""
+FILE: Final = Keyword(
+    "track_file", text("a track_file"), "name of the track_file that the check reads", default_text="none (required)"
+)
 WEIGHT: Final = Keyword(
     "weight",
     Argument(_weight, "N [reverse|noreverse]", "", "-2³¹+1..2³¹-1"),
-    "what the number is multiplied by",
+    "multiplier for the number in the file; the product is added to the real server's weight; `reverse` inverts the effect",
     target=ASSEMBLED,
-    default_text="that of the file",
+    default_text="the weight of the track_file",
 )
 FILE_CHECK: Final = Block("FILE_CHECK", (FILE, WEIGHT), (FileCheck,))
 
@@ -45,16 +47,24 @@ FILE_CHECK: Final = Block("FILE_CHECK", (FILE, WEIGHT), (FileCheck,))
 def _build(fields: Fields, _common: Common) -> FileCheck | None:
     name = fields.given(FILE)
     if name is None:
-        fields.report(Severity.ERROR, "", "'FILE_CHECK' without a track_file: left out", "write track_file NAME")
+        fields.report(Severity.ERROR, "", "FILE_CHECK has no track_file: the check is ignored", "write track_file NAME")
         return None
     weights: dict[str, Weight] = fields.above.value((("global_defs", FILE_WEIGHTS),), {})
     own = weights.get(name)
     if own is None:
-        message = f"there is no track_file '{name}': the check is left out, as in keepalived"
+        message = f"track_file '{name}' does not exist: the check is ignored, as in keepalived"
         fields.report(Severity.ERROR, FILE.key, message, f"declare track_file {name} {{ file PATH }}")
         return None
     weight, reverse = fields.given(WEIGHT, (own.value, own.reverse))
     return FileCheck(track_file=name, weight=weight, reverse=reverse)
 
 
-register(Kind("FILE_CHECK", "weight from a file", FILE_CHECK, _build, over_network=False))
+register(
+    Kind(
+        "FILE_CHECK",
+        "health check that adjusts the server's weight, or takes it out of service, according to a number in a file",
+        FILE_CHECK,
+        _build,
+        over_network=False,
+    )
+)

@@ -24,21 +24,33 @@ from relevo.model import Protocol, VirtualServer
 from relevo.model.checks import CheckTiming, MiscCheck
 from relevo.model.discovery import ANY
 
-PATH: Final = Keyword("misc_path", script(identity=False), "the command", default_text="none: it is required")
+PATH: Final = Keyword(
+    "misc_path",
+    script(identity=False),
+    "command that the check runs; quote it if it has arguments",
+    default_text="none (required)",
+)
 TIMEOUT: Final = Keyword(
     "misc_timeout",
-    whole_seconds(0, 4294, "a time limit"),
-    "time limit of the command; 0 is the default",
+    whole_seconds(0, 4294, "a timeout"),
+    "timeout of the check's command; 0 selects the default",
     default_text="the `delay_loop` of the virtual server",
 )
-USER: Final = Keyword("user", user(), "user of the command", default_text="that of `script_user`")
+USER: Final = Keyword(
+    "user", user(), "user and group that the check's command runs as", default_text="the value of `script_user`"
+)
 MISC_CHECK: Final = Block(
     "MISC_CHECK",
     (
-        *timing(retry=0),  # keepalived leaves it to the command to try again
+        *timing(retry=0),  # keepalived leaves retries to the command
         PATH,
         TIMEOUT,
-        Keyword("misc_dynamic", flag(), "from exit status 2 on, the weight becomes the status less two", target="dynamic"),
+        Keyword(
+            "misc_dynamic",
+            flag(),
+            "treat exit status 2 to 255 as success, and set the server's weight to the status minus 2",
+            target="dynamic",
+        ),
         USER,
     ),
     (MiscCheck, CheckTiming),
@@ -49,14 +61,14 @@ _USUAL_LIMIT_S: Final = VirtualServer(endpoint=ANY, protocol=Protocol.TCP).delay
 def _build(fields: Fields, common: Common) -> MiscCheck | None:
     command = fields.given(PATH)
     if command is None:
-        fields.report(Severity.ERROR, "", "'MISC_CHECK' without misc_path: left out", "write misc_path COMMAND")
+        fields.report(Severity.ERROR, "", "MISC_CHECK has no misc_path: the check is ignored", "write misc_path COMMAND")
         return None
     if USER.key in fields:
         name, group = fields[USER.key]
         command = msgspec.structs.replace(command, user=name, group=group)
-    # As in keepalived, a shorter delay_loop of the server or the check does not shorten the limit.
+    # As in keepalived, a shorter delay_loop of the server or the check does not shorten the timeout.
     limit_s = fields.given(TIMEOUT) or fields.above.value((("virtual_server", "delay_loop"),), _USUAL_LIMIT_S)
     return fields.into(MiscCheck, timing=common.timing, script=command, timeout_s=limit_s)
 
 
-register(Kind("MISC_CHECK", "up when a command succeeds", MISC_CHECK, _build, over_network=False))
+register(Kind("MISC_CHECK", "health check that passes if a command exits with status 0", MISC_CHECK, _build, over_network=False))

@@ -23,4 +23,4 @@ def _build(fields: Fields, common: Common) -> PingCheck:
     return fields.into(PingCheck, timing=common.timing, connect=common.connect, bind=common.bind)
 
 
-register(Kind("PING_CHECK", "up when the server answers ICMP", PING_CHECK, _build))
+register(Kind("PING_CHECK", "health check that passes if the server answers an ICMP echo request", PING_CHECK, _build))

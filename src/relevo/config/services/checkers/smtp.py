@@ -1,4 +1,4 @@
-"""``SMTP_CHECK``: a server is up when it greets as a mail server, and accepts HELO.
+"""``SMTP_CHECK``: a server is up when it sends an SMTP greeting and accepts HELO.
 
 ::
 
@@ -6,7 +6,7 @@
         helo_name monitor.example.org
     }
 
-Old files have a block for each address that is checked. keepalived makes a check of each, and so does this page::
+Old files have a ``host`` block for each address. As in keepalived, each block becomes a separate check::
 
     SMTP_CHECK {
         host {
@@ -38,20 +38,24 @@ _OF_CHECK: Final = tuple(
     msgspec.structs.replace(row, inherits=(f"SMTP_CHECK.{row.name}", *row.inherits), default=None) for row in timing()
 )
 _HOST: Final = Block("host", (*CONNECTION, *_OF_CHECK), (SmtpCheck, CheckTiming))
-HOSTS: Final[Keyword[Any]] = Keyword("host", in_braces(_HOST), "old way to name what is checked", again=Again.EACH)
+HOSTS: Final[Keyword[Any]] = Keyword(
+    "host", in_braces(_HOST), "deprecated: an address and port to check; use one SMTP_CHECK per address instead", again=Again.EACH
+)
 SMTP_CHECK: Final = Block(
     "SMTP_CHECK",
-    (*CONNECTION, *timing(), Keyword("helo_name", text("a name"), "name given to the server"), HOSTS),
+    (*CONNECTION, *timing(), Keyword("helo_name", text("a name"), "name that the check sends in HELO"), HOSTS),
     (SmtpCheck, CheckTiming),
 )
 
 
 def _build(fields: Fields, common: Common) -> list[Check]:
-    """Return one check, and one for each ``host``; the first only if there is no host, or it has a connection of its own."""
+    """Return one check per ``host``, and one for the block itself if it has no ``host`` or has its own connection settings."""
     hosts = fields.given(HOSTS, ())
     if hosts:
-        message = "'host' is deprecated: a check for each; keepalived's fails unless it has a connect_timeout of its own"
-        fields.report(Severity.NOTE, HOSTS.key, message, "write an SMTP_CHECK for each host, with its settings in it")
+        message = (
+            "'host' is deprecated: each becomes a separate check, which in keepalived fails unless it has its own connect_timeout"
+        )
+        fields.report(Severity.NOTE, HOSTS.key, message, "use a separate SMTP_CHECK for each host")
     own = not hosts or any(row.key in fields for row in CONNECTION)
     checks: list[Check] = [_check(fields, common, fields)] if own else []
     for host in hosts:
@@ -70,4 +74,4 @@ def _check(connection: Fields, common: Common, named: Fields) -> SmtpCheck:
     return connection.into(SmtpCheck, timing=common.timing, connect=common.connect, bind=common.bind, **values)
 
 
-register(Kind("SMTP_CHECK", "up when a mail server greets", SMTP_CHECK, _build))
+register(Kind("SMTP_CHECK", "health check that passes if the server sends an SMTP greeting and accepts HELO", SMTP_CHECK, _build))

@@ -22,4 +22,4 @@ def _build(fields: Fields, common: Common) -> TcpCheck:
     return fields.into(TcpCheck, timing=common.timing, connect=common.connect, bind=common.bind)
 
 
-register(Kind("TCP_CHECK", "up when a TCP connection opens", TCP_CHECK, _build, alike=True))
+register(Kind("TCP_CHECK", "health check that passes if a TCP connection to the server succeeds", TCP_CHECK, _build, alike=True))

@@ -1,4 +1,4 @@
-"""``UDP_CHECK``: a server is up unless it refuses a datagram, or when it answers with the right bytes.
+"""``UDP_CHECK``: a server is up unless it refuses a datagram. With ``require_reply`` it must send the expected reply.
 
 ::
 
@@ -21,15 +21,15 @@ from relevo.config.text.diagnostics import Severity
 from relevo.model.checks import CheckTiming, UdpCheck
 
 MOST: Final = 65_507
-"""Bytes in a datagram over IPv4: 65535 without the headers of IP and UDP."""
+"""Maximum UDP payload over IPv4: 65535 bytes minus the IP and UDP headers."""
 
 
 def _digits(cursor: Cursor) -> str:
     words = [cursor.word("bytes in hexadecimal"), *cursor.rest()]
-    digits = "".join("".join(words).split())  # a word in quotes has blanks of its own
+    digits = "".join("".join(words).split())  # a quoted word may contain spaces
     if len(digits) % 2 or len(digits) > 2 * MOST:
-        hint = "two hexadecimal digits for each, with or without blanks"
-        raise cursor.reject(f"'{digits[:40]}' is not a sequence of bytes", hint)
+        hint = "use two hexadecimal digits per byte, with or without spaces"
+        raise cursor.reject(f"invalid byte sequence '{digits[:40]}'", hint)
     return digits
 
 
@@ -38,11 +38,11 @@ def _payload(cursor: Cursor) -> bytes:
     try:
         return bytes.fromhex(digits)
     except ValueError:
-        raise cursor.reject(f"'{digits[:40]}' is not hexadecimal", "two hexadecimal digits for each byte") from None
+        raise cursor.reject(f"'{digits[:40]}' is not hexadecimal", "use two hexadecimal digits per byte") from None
 
 
 def _reply(cursor: Cursor) -> tuple[bytes, bytes]:
-    """Read the bytes of a reply, and those that are ignored in it: ``X`` stands for any digit."""
+    """Read the expected reply and a mask of the bits to ignore. ``X`` matches any digit."""
     if not cursor.more():
         return b"", b""
     digits = _digits(cursor)
@@ -50,7 +50,9 @@ def _reply(cursor: Cursor) -> tuple[bytes, bytes]:
     try:
         value = bytes.fromhex(masked.replace("X", "0"))
     except ValueError:
-        raise cursor.reject(f"'{digits[:40]}' is not hexadecimal", "two hexadecimal digits for each byte, X for any") from None
+        raise cursor.reject(
+            f"'{digits[:40]}' is not hexadecimal", "use two hexadecimal digits per byte; X matches any digit"
+        ) from None
     ignored = bytes.fromhex("".join("F" if digit == "X" else "0" for digit in masked))
     return value, ignored if any(ignored) else b""
 
@@ -58,13 +60,21 @@ def _reply(cursor: Cursor) -> tuple[bytes, bytes]:
 REPLY: Final = Keyword(
     "require_reply",
     Argument(_reply, "[HEX]", "", "X: any digit"),
-    "the server must answer, with these bytes",
+    "the UDP check passes only if the server replies; if bytes are given, the reply must match them",
     target=ASSEMBLED,
     default_text="off",
 )
-SHORTEST: Final = Keyword("min_reply_length", integer(0, 65_535, "a length"), "bytes that a declared reply has at least")
-LONGEST: Final = Keyword("max_reply_length", integer(0, 65_535, "a length"), "bytes that it has at most")
-PAYLOAD: Final = Keyword("payload", Argument(_payload, "HEX", written=lambda sent: f"{len(sent)} bytes"), "what is sent")
+SHORTEST: Final = Keyword(
+    "min_reply_length", integer(0, 65_535, "a length"), "minimum length in bytes of the reply that `require_reply` expects"
+)
+LONGEST: Final = Keyword(
+    "max_reply_length", integer(0, 65_535, "a length"), "maximum length in bytes of the reply that `require_reply` expects"
+)
+PAYLOAD: Final = Keyword(
+    "payload",
+    Argument(_payload, "HEX", written=lambda sent: f"{len(sent)} bytes"),
+    "payload of the datagram that the UDP check sends",
+)
 UDP_CHECK: Final = Block(
     "UDP_CHECK",
     (*CONNECTION, *timing(), PAYLOAD, REPLY, SHORTEST, LONGEST),
@@ -80,10 +90,19 @@ def _build(fields: Fields, common: Common) -> UdpCheck:
     )  # fmt: skip
     if check.min_reply_length > check.max_reply_length:
         message = (
-            f"no reply has at least {check.min_reply_length} bytes and at most {check.max_reply_length}: the check always fails"
+            f"min_reply_length {check.min_reply_length} exceeds max_reply_length {check.max_reply_length}: the check always fails"
         )
-        fields.report(Severity.ERROR, SHORTEST.key if SHORTEST.key in fields else LONGEST.key, message, "write a greater maximum")
+        fields.report(
+            Severity.ERROR, SHORTEST.key if SHORTEST.key in fields else LONGEST.key, message, "increase max_reply_length"
+        )
     return check
 
 
-register(Kind("UDP_CHECK", "up unless the server refuses a datagram", UDP_CHECK, _build))
+register(
+    Kind(
+        "UDP_CHECK",
+        "health check that sends a UDP datagram and passes unless it is refused; see also `require_reply`",
+        UDP_CHECK,
+        _build,
+    )
+)
