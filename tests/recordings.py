@@ -1,4 +1,4 @@
-"""Recordings in tests. One that a user has sent becomes a test by its file::
+"""Test helpers for recordings. A recording from a bug report can be used directly as a test::
 
 changes = decisions(read(Path("report").read_bytes()), InstanceChanged)
 assert [change.state for change in changes] == ["BACKUP", "MASTER"]
@@ -16,12 +16,12 @@ from relevo.node.recorder.ring_buffer import Memory
 
 
 def segments(**memories: Memory) -> list[Segment]:
-    """What the recorders of some processes have kept, by way of a file."""
+    """Return the contents of these processes' recorders, after a round trip through the file format."""
     return read(written(memories, "", "host", 0.0))
 
 
 def decisions(recording: Iterable[Segment], *kinds: type) -> list[Any]:
-    """Replay a recording, whatever release has written it; return its decisions of these kinds, which must be those of then."""
+    """Replay a recording of any release; assert that its decisions match the recorded ones, and return those of these kinds."""
     outcome = replay(recording)
     assert outcome.difference is None, outcome.difference
     return [moment.what for moment in outcome.moments if isinstance(moment.what, kinds)]

@@ -1,4 +1,4 @@
-"""What sources say and what becomes of it: the last good answer stays, and servers leave in peace."""
+"""Processing of discovery answers: the last good answer is kept, and removed servers are drained."""
 
 import msgspec
 import pytest
@@ -49,7 +49,7 @@ class Story:
         self.reload()
 
     def reload(self, *edit):
-        """Read the file again, with another text in place of one."""
+        """Reload the configuration, optionally replacing one piece of text with another."""
         self.text = self.text.replace(*edit) if edit else self.text
         self.configuration = compile_text(self.text, "a.conf").configuration
         return [line.text for line in self.discovered.configure(self.configuration, self.now)]
@@ -71,10 +71,10 @@ class Story:
         return {name.removesuffix(":80"): each.weight for name, each in self.servers().items()}
 
 
-def test_found_servers_stand_beside_those_of_the_file_and_are_as_the_template_says():
+def test_discovered_servers_use_the_template_and_join_the_static_ones():
     story = Story()
     assert story.weights() == {"10.0.0.9": 1}
-    assert story.say(found(1, 2)) == [f"VS {NAME}: {DNS} names 2 servers, 2 of them new"]
+    assert story.say(found(1, 2)) == [f"VS {NAME}: {DNS} lists 2 servers, 2 of them new"]
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
     checks = story.servers()["10.0.0.1:80"].checks
     assert [each.connect for each in checks] == [Endpoint("10.0.0.1", 80), Endpoint("10.0.0.1", 8080)]
@@ -84,36 +84,36 @@ def test_found_servers_stand_beside_those_of_the_file_and_are_as_the_template_sa
     ("kind", "port", "expected", "checked"),
     [("NAT", "", "10.0.0.1:81", 81), ("NAT", "90", "10.0.0.1:81", 81), ("DR", "", "10.0.0.1:80", 81)],
 )
-def test_a_port_that_a_source_names_counts_where_it_can(kind, port, expected, checked):
+def test_discovered_port_is_used_for_nat_and_for_checks(kind, port, expected, checked):
     story = Story(kind, port)
     story.say(found(1, port=81))
     assert story.servers()[expected].checks[0].connect.port == checked
 
 
-def test_a_port_of_the_template_is_that_of_servers_without_one():
+def test_template_port_is_the_default():
     story = Story(port="90")
     story.say(found(1))
     assert story.servers()["10.0.0.1:90"].checks[0].connect == Endpoint("10.0.0.1", 90)
 
 
-def test_weights_of_a_source_come_before_those_of_the_file():
+def test_discovered_weight_overrides_the_template():
     story = Story()
     story.say((FoundServer("10.0.0.1", 0, 3), FoundServer("10.0.0.9", 0, 3)))
-    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 3}, "a server of the file is as the file says"
+    assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 3}, "a static server keeps its configured weight"
 
 
 @pytest.mark.parametrize("answer", ["no answer", (), found(1), tuple(FoundServer(f"10.0.0.{n}", 0, 0) for n in (1, 2, 3, 4))])
-def test_a_source_that_fails_or_loses_most_servers_changes_nothing_and_is_named_once(answer):
+def test_failing_or_shrinking_source_changes_nothing_and_warns_once(answer):
     story = Story()
     story.say(found(1, 2, 3, 4))
     (line,) = story.say(answer)
-    assert "its 4 servers stay" in line
+    assert "keeping 4 servers" in line
     assert story.say(answer) == []
     assert len(story.servers()) == 5
-    assert story.say(found(1, 2, 3, 4)) == [f"VS {NAME}: {DNS} answers again"]
+    assert story.say(found(1, 2, 3, 4)) == [f"VS {NAME}: {DNS} has recovered"]
 
 
-def test_a_reload_accepts_what_was_not_believed():
+def test_reload_accepts_a_deferred_answer():
     story = Story()
     story.say(found(1, 2, 3, 4))
     story.say(())
@@ -126,14 +126,14 @@ def test_a_reload_long_after_the_warning_accepts_nothing_and_warns_again():
     story.say(found(1, 2, 3, 4))
     warning = story.say(())
     story.now = PEAK_S
-    assert story.reload() == warning, "who reloads had other reasons"
+    assert story.reload() == warning, "this reload is unrelated to the warning"
     assert [weight for weight in story.weights().values() if weight] == [1, 7, 7, 7, 7]
     story.now += PEAK_S - 1
     story.reload()
-    assert [weight for weight in story.weights().values() if weight] == [1], "now somebody has read it"
+    assert [weight for weight in story.weights().values() if weight] == [1], "this reload follows a recent warning"
 
 
-def test_a_reload_does_not_accept_an_answer_that_is_no_longer_the_last_one():
+def test_reload_does_not_accept_a_superseded_answer():
     story = Story()
     story.say(found(1, 2, 3, 4))
     story.say(())
@@ -142,7 +142,7 @@ def test_a_reload_does_not_accept_an_answer_that_is_no_longer_the_last_one():
     assert [weight for weight in story.weights().values() if weight] == [1, 7, 7, 7, 7]
 
 
-def test_nor_does_time():
+def test_timer_does_not_accept_a_superseded_answer():
     story = Story()
     story.say(found(1, 2, 3, 4))
     story.say(found(5, 6, 7, 8))
@@ -152,22 +152,22 @@ def test_nor_does_time():
     assert all(story.weights().values())
 
 
-def test_a_source_that_names_others_is_believed_if_it_still_does_so_later():
+def test_replacement_of_all_servers_is_accepted_after_a_delay():
     story = Story()
     story.say(found(1, 2, 3, 4))
     new, warning = story.say(found(5, 6))
-    assert new == f"VS {NAME}: 2 new servers"
-    assert "it names others in place of 4 of 4 servers" in warning
+    assert new == f"VS {NAME}: discovered 2 new servers"
+    assert "the source replaces 4 of 4 servers" in warning
     story.now = 100.0
     story.say(found(5, 6, 7))
     story.say(found(5, 6, 7))
-    assert all(story.weights().values()), "that it says so again makes it no truer"
+    assert all(story.weights().values()), "repeating the answer does not shorten the delay"
     assert story.discovered.deadline() == PEAK_S
     story.expire(PEAK_S)
     assert [name for name, weight in story.weights().items() if weight] == ["10.0.0.9", "10.0.0.5", "10.0.0.6", "10.0.0.7"]
 
 
-def test_a_long_silence_does_not_make_others_credible():
+def test_earlier_empty_answer_does_not_shorten_the_delay():
     story = Story()
     story.say(found(1, 2, 3, 4))
     story.say(())
@@ -186,7 +186,7 @@ def test_the_only_server_can_move():
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.2": 7, "10.0.0.1": 0}
 
 
-def test_others_are_added_as_far_as_there_is_room(monkeypatch):
+def test_deferred_additions_are_limited_to_the_maximum(monkeypatch):
     monkeypatch.setattr("relevo.node.discovery.service.MAX_FOUND", 6)
     story = Story()
     story.say(found(1, 2, 3, 4))
@@ -194,22 +194,22 @@ def test_others_are_added_as_far_as_there_is_room(monkeypatch):
     assert story.weights() == {"10.0.0.9": 1, **{f"10.0.0.{n}": 7 for n in range(1, 7)}}
 
 
-def test_a_server_that_was_named_in_doubt_counts_as_the_others_once_its_source_is_believed():
+def test_provisional_server_counts_once_an_answer_is_accepted():
     story = Story()
     for numbers in ((1, 2), (3,), (1, 2, 3)):
         story.say(found(*numbers))
-    assert "it names 1 servers instead of 3" in story.say(found(1))[0]
+    assert "the source lists 1 servers instead of 3" in story.say(found(1))[0]
     assert 0 not in story.weights().values()
 
 
-def test_servers_that_are_replaced_one_by_one_leave_at_once():
+def test_servers_replaced_one_by_one_are_drained_immediately():
     story = Story()
     for first in range(1, 5):
         story.say(found(*range(first, first + 4)))
     assert [name for name, weight in story.weights().items() if not weight] == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 
 
-def test_another_source_in_the_file_may_name_others():
+def test_new_source_may_list_different_servers():
     story = Story()
     story.say(found(1, 2))
     story.say((), FILE)
@@ -218,13 +218,13 @@ def test_another_source_in_the_file_may_name_others():
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.3": 7, "10.0.0.4": 7, "10.0.0.1": 0, "10.0.0.2": 0}
 
 
-def test_a_server_that_is_no_longer_named_leaves_in_peace():
+def test_server_no_longer_listed_is_drained_then_removed():
     story = Story()
     story.say(found(1, 2))
     story.now = 10.0
     story.say(found(2))
     leaving = story.servers()["10.0.0.1:80"]
-    assert (leaving.weight, len(leaving.checks)) == (0, 2), "one that dies meanwhile keeps no connections"
+    assert (leaving.weight, len(leaving.checks)) == (0, 2), "a draining server is still checked"
     assert story.discovered.deadline() == 10.0 + LEAVING_S
     story.expire(10.0 + LEAVING_S - 1)
     assert "10.0.0.1" in story.weights()
@@ -232,7 +232,7 @@ def test_a_server_that_is_no_longer_named_leaves_in_peace():
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.2": 7}
 
 
-def test_one_that_returns_meanwhile_is_back_at_once():
+def test_draining_server_is_restored_when_it_is_listed_again():
     story = Story()
     story.say(found(1, 2))
     story.say(found(2))
@@ -241,7 +241,7 @@ def test_one_that_returns_meanwhile_is_back_at_once():
     assert story.discovered.deadline() is None
 
 
-def test_a_server_that_another_source_names_stays():
+def test_server_listed_by_another_source_stays():
     story = Story()
     story.say(found(1, 2))
     story.say(found(1), FILE)
@@ -249,7 +249,7 @@ def test_a_server_that_another_source_names_stays():
     assert story.weights()["10.0.0.1"] == 7
 
 
-def test_a_next_daemon_begins_with_what_the_last_one_knew():
+def test_restart_restores_the_saved_servers():
     story = Story()
     story.say(found(1, 2))
     stored = msgspec.json.decode(
@@ -258,58 +258,58 @@ def test_a_next_daemon_begins_with_what_the_last_one_knew():
     assert Story(known=stored).weights() == story.weights()
 
 
-def test_a_server_that_cannot_be_is_not_recalled():
+def test_invalid_saved_servers_are_not_restored():
     known = {NAME: {DNS: (*found(1), FoundServer("10.0.0"), FoundServer("10.0.0.2", 70_000), FoundServer("10.0.0.3", 0, -1))}}
     assert Story(known=known).weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
 
 
-def test_addresses_are_written_as_the_planes_write_them():
+def test_addresses_are_normalised():
     story = Story(kind="TUN")  # carries both IP versions
     story.say((FoundServer("2001:DB8:0::1"), FoundServer("2001:db8::1")))
     assert list(story.servers()) == ["10.0.0.9:80", "[2001:db8::1]:80"]
 
 
-def test_other_ip_versions_and_too_many_servers_are_left_out():
+def test_other_ip_version_and_oversized_answers_are_ignored():
     story = Story()
     story.say((*found(1), FoundServer("2001:db8::1")))
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
     (line,) = story.say(tuple(FoundServer(f"10.1.{n // 250}.{n % 250}") for n in range(MAX_FOUND + 1)))
-    assert f"{MAX_FOUND} are possible" in line
+    assert f"the maximum is {MAX_FOUND}" in line
 
 
-def test_an_answer_that_is_not_believed_brings_its_new_servers():
+def test_deferred_answer_still_adds_its_new_servers():
     story = Story()
     story.say(found(1, 2, 3, 4))
-    assert story.say(found(5))[0] == f"VS {NAME}: 1 new servers"
+    assert story.say(found(5))[0] == f"VS {NAME}: discovered 1 new servers"
     assert story.weights() == {"10.0.0.9": 1, **{f"10.0.0.{n}": 7 for n in (1, 2, 3, 4, 5)}}
 
 
-def test_what_is_no_server_is_named_and_the_others_are_used():
+def test_invalid_server_is_logged_and_the_others_are_used():
     story = Story()
-    assert story.say((*found(1), FoundServer("web-1", 80)))[-1].startswith(f"VS {NAME}: {DNS}: 'web-1' is no server: left out")
+    assert story.say((*found(1), FoundServer("web-1", 80)))[-1].startswith(f"VS {NAME}: {DNS}: ignoring invalid server 'web-1'")
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
 
 
-def test_what_is_wrong_with_a_part_of_an_answer_is_said_once_and_its_servers_are_used():
+def test_partial_answer_is_used_and_its_defect_is_logged_once():
     story = Story()
     answer = PartialAnswer(found(1, 2), "line 3 is odd")
-    assert story.say(answer)[-1] == f"VS {NAME}: {DNS}: line 3 is odd; 2 servers are used"
-    assert story.say(PartialAnswer(found(2, 1, 3), "line 3 is odd")) == [f"VS {NAME}: {DNS} names 3 servers, 1 of them new"]
+    assert story.say(answer)[-1] == f"VS {NAME}: {DNS}: line 3 is odd; using 2 servers"
+    assert story.say(PartialAnswer(found(2, 1, 3), "line 3 is odd")) == [f"VS {NAME}: {DNS} lists 3 servers, 1 of them new"]
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7}
-    assert "line 3 is odd; it names 1 servers instead of 3" in story.say(PartialAnswer(found(1), "line 3 is odd"))[0]
-    assert story.say(found(1, 2, 3)) == [f"VS {NAME}: {DNS} answers again"]
+    assert "line 3 is odd; the source lists 1 servers instead of 3" in story.say(PartialAnswer(found(1), "line 3 is odd"))[0]
+    assert story.say(found(1, 2, 3)) == [f"VS {NAME}: {DNS} has recovered"]
 
 
-def test_an_answer_without_servers_has_its_cause_and_a_reload_accepts_it():
+def test_empty_answer_logs_its_cause_and_is_accepted_by_a_reload():
     story = Story()
     story.say(found(1, 2))
     (line,) = story.say(PartialAnswer((), "no token"))
-    assert f"{DNS}: no token; it names 0 servers instead of 2; relevo reload within 5 minutes accepts that" in line
+    assert f"{DNS}: no token; the source lists 0 servers instead of 2; run relevo reload within 5 minutes to accept this" in line
     story.reload()
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 0, "10.0.0.2": 0}
 
 
-def test_a_server_that_moves_to_another_port_is_the_same():
+def test_port_change_counts_as_the_same_server():
     story = Story()
     story.say(found(1, 2, port=8080))
     story.say(found(1, 2, port=9090))
@@ -322,7 +322,7 @@ def test_a_server_that_moves_to_another_port_is_the_same():
     }
 
 
-def test_after_a_reload_that_accepts_fewer_servers_half_of_those_may_go():
+def test_confirming_reload_resets_the_peak():
     story = Story()
     story.say(found(*range(1, 9)))
     story.say(found(1, 2))
@@ -331,7 +331,7 @@ def test_after_a_reload_that_accepts_fewer_servers_half_of_those_may_go():
     assert [weight for weight in story.weights().values() if weight] == [1, 7]
 
 
-def test_a_source_that_loses_half_again_and_again_is_believed_once():
+def test_repeated_halving_is_deferred_until_the_peak_expires():
     story = Story()
     story.say(found(*range(1, 9)))
     story.now = 5.0
@@ -342,24 +342,24 @@ def test_a_source_that_loses_half_again_and_again_is_believed_once():
     assert story.discovered.deadline() == 5.0 + LEAVING_S
     story.expire(5.0 + LEAVING_S)
     assert story.discovered.deadline() == 5.0 + PEAK_S
-    assert story.expire(5.0 + PEAK_S) == [f"VS {NAME}: {DNS} answers again", f"VS {NAME}: {DNS} names 2 servers, 0 of them new"]
+    assert story.expire(5.0 + PEAK_S) == [f"VS {NAME}: {DNS} has recovered", f"VS {NAME}: {DNS} lists 2 servers, 0 of them new"]
     assert [weight for weight in story.weights().values() if weight] == [1, 7, 7]
 
 
-def test_another_line_in_the_file_keeps_the_servers_until_its_source_has_answered():
+def test_replaced_source_keeps_its_servers_until_the_new_one_responds():
     story = Story()
     story.say(found(1, 2, 3, 4))
     story.reload("dns web.example.com", "consul http://127.0.0.1:8500 web")
     assert story.weights()["10.0.0.1"] == 7
     (line,) = story.say((), "consul http://127.0.0.1:8500 web")
-    assert "0 servers instead of 4" in line, "a name that is wrong removes nobody"
+    assert "0 servers instead of 4" in line, "a mistyped service name removes no server"
     assert story.weights()["10.0.0.1"] == 7
     story.say((), FILE)
     story.say(found(1, 2, 3), "consul http://127.0.0.1:8500 web")
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7, "10.0.0.4": 0}
 
 
-def test_they_stay_over_another_reload_before_it_has_answered():
+def test_servers_of_a_replaced_source_survive_a_second_reload():
     story = Story()
     story.say(found(1, 2))
     story.reload("dns web.example.com", "consul http://127.0.0.1:8500 web")
@@ -367,14 +367,14 @@ def test_they_stay_over_another_reload_before_it_has_answered():
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
 
 
-def test_a_virtual_server_that_is_new_has_the_servers_that_its_source_has_named():
+def test_new_virtual_server_gets_the_last_answer_of_its_source():
     story = Story()
     story.say(found(1))
     story.reload("192.0.2.1 80", "192.0.2.2 80")
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7}
 
 
-def test_every_virtual_server_of_a_source_hears_what_it_says():
+def test_answer_applies_to_every_virtual_server_of_its_source():
     story = Story()
     story.text += story.text.replace("192.0.2.1", "192.0.2.2")
     story.reload()
@@ -384,14 +384,14 @@ def test_every_virtual_server_of_a_source_hears_what_it_says():
     assert [len(service.real_servers) for service in services] == [2, 2]
 
 
-def test_another_option_of_a_line_changes_no_server():
+def test_changed_source_option_keeps_the_servers():
     story = Story()
     story.say(found(1, 2))
     story.reload("web.example.com", "web.example.com every 5")
     assert story.weights() == {"10.0.0.9": 1, "10.0.0.1": 7, "10.0.0.2": 7}
 
 
-def test_a_rehearsal_says_what_a_reload_does_and_does_not_do_it():
+def test_dry_run_shows_the_result_without_applying_it():
     story = Story()
     story.say(found(1, 2, 3, 4))
     story.say(found(1))
@@ -400,13 +400,13 @@ def test_a_rehearsal_says_what_a_reload_does_and_does_not_do_it():
     assert story.weights()["10.0.0.2"] == 7
 
 
-def test_a_start_waits_only_where_nobody_could_serve():
+def test_startup_waits_only_for_services_without_servers():
     story = Story()
-    assert not story.discovered.lacks(), "there is a server in the file"
+    assert not story.discovered.lacks(), "there is a static server"
     story.reload("    real_server 10.0.0.9 80 {\n    }\n", "")
     assert story.discovered.lacks()
     story.say("no answer")
-    assert story.discovered.lacks(), "the file may be read yet"
+    assert story.discovered.lacks(), "the file source has not responded yet"
     story.say(found(1), FILE)
     assert not story.discovered.lacks()
 
@@ -433,7 +433,7 @@ KUBERNETES, CONSUL, ETCD = "kubernetes http://10.96.0.1 shop/web", "consul http:
 
 
 def with_ten_of(source, limit="max_leaving 50%"):
-    """Return a story in which this is the only source, and has named ten servers."""
+    """Return a scenario in which this is the only source and has listed ten servers."""
     story = Story()
     story.reload(f"discover {DNS}\n    discover {FILE}\n    max_leaving 50%", f"discover {source}\n    {limit}")
     story.say(found(*range(11, 21)), source)
@@ -444,9 +444,9 @@ def discovered_in_service(story):
     return sum(weight == 7 for weight in story.weights().values())
 
 
-def test_pods_that_kubernetes_has_removed_get_nothing_more_at_once():
+def test_pods_removed_by_kubernetes_are_drained_immediately():
     story = with_ten_of(KUBERNETES, limit="")
-    assert story.say(found(11, 12, 13), KUBERNETES) == [f"VS {NAME}: {KUBERNETES} names 3 servers, 0 of them new"]
+    assert story.say(found(11, 12, 13), KUBERNETES) == [f"VS {NAME}: {KUBERNETES} lists 3 servers, 0 of them new"]
     assert discovered_in_service(story) == 3
 
 
@@ -463,10 +463,10 @@ def test_pods_that_kubernetes_has_removed_get_nothing_more_at_once():
         (DNS, found(11, 12, 13), 10),
     ],
 )
-def test_a_much_shorter_list_counts_after_five_minutes_if_a_registry_vouches_for_it(source, answer, left):
+def test_much_shorter_list_from_a_registry_is_accepted_after_five_minutes(source, answer, left):
     story = with_ten_of(source)
     (warning,) = story.say(answer, source)
-    assert ("counts after 5 minutes" in warning) == (left != 10)
+    assert ("takes effect after 5 minutes" in warning) == (left != 10)
     story.now = PEAK_S - 1
     story.say(answer, source)
     assert discovered_in_service(story) == 10
@@ -475,14 +475,14 @@ def test_a_much_shorter_list_counts_after_five_minutes_if_a_registry_vouches_for
 
 
 @pytest.mark.parametrize("between", ["no answer", found(*range(11, 21))])
-def test_the_five_minutes_begin_anew_after_another_answer(between):
+def test_five_minute_delay_restarts_after_a_different_answer(between):
     story = with_ten_of(CONSUL)
     for story.now, answer in ((0.0, found(11)), (100.0, between), (200.0, found(11))):
         story.say(answer, CONSUL)
     assert story.discovered.deadline() == 200.0 + PEAK_S
 
 
-def test_a_remark_is_logged_once_and_is_no_problem():
+def test_remark_is_logged_once_and_raises_no_problem():
     story = with_ten_of(ETCD)
     ten = found(*range(11, 21))
     lines = [story.say(answer, ETCD) for answer in (PartialAnswer(ten, "", "a lock"), ten, PartialAnswer(ten, "", "a lock"))]
@@ -490,7 +490,7 @@ def test_a_remark_is_logged_once_and_is_no_problem():
     assert [state.problem for *_, state in story.discovered.sources()] == [""]
 
 
-def test_a_held_back_answer_keeps_its_defect():
+def test_deferred_answer_keeps_its_defect_when_a_reload_accepts_it():
     story = with_ten_of(CONSUL)
     story.say(PartialAnswer(found(11, 12), "no leader"), CONSUL)
     story.now = PEAK_S
@@ -503,7 +503,7 @@ def test_a_held_back_answer_keeps_its_defect():
     assert [state.problem for *_, state in story.discovered.sources()] == ["no leader"]
 
 
-def test_also_when_time_accepts_it():
+def test_deferred_answer_keeps_its_defect_when_the_timer_accepts_it():
     story = with_ten_of(CONSUL)
     story.say(PartialAnswer(found(*range(21, 31)), "no leader"), CONSUL)
     story.expire(PEAK_S)
@@ -539,7 +539,7 @@ def test_servers_stored_under_the_program_alone_go_to_one_command():
     assert by_source(story) == [found(1), ()]
 
 
-def test_written_servers_stay_until_the_source_that_replaces_them_has_answered():
+def test_static_servers_stay_until_the_replacing_source_responds():
     story = Story()
     written = "".join(f"real_server 10.0.0.{number} 80 {{\n}}\n" for number in (1, 2, 9))
     running = compile_text(f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{written}}}\n", "a.conf").configuration

@@ -1,4 +1,4 @@
-"""A flood of adverts on a socket: who is listened to, and for how long."""
+"""Advert floods on a socket: which senders are still read, and for how long."""
 
 from __future__ import annotations
 
@@ -24,28 +24,28 @@ def flood(guard: FloodGuard, count: int, at: float, *, sender: str = "") -> bool
     return changed
 
 
-def test_adverts_that_are_of_use_are_no_flood() -> None:
+def test_useful_adverts_are_not_a_flood() -> None:
     guard = FloodGuard()
     assert not any(guard.take(f"10.0.0.{n % 20}", useful=True, trusted=tuple, now=n / 1500) for n in range(10_000))
     assert guard.deadline is None
 
 
-def test_a_few_useless_packets_a_second_are_none_either() -> None:
+def test_useless_packets_below_the_threshold_are_not_a_flood() -> None:
     guard = FloodGuard()
     assert not any(guard.take("10.9.9.9", useful=False, trusted=tuple, now=n / (USELESS_PER_S - 10)) for n in range(5000))
 
 
-def test_what_the_routers_of_a_socket_may_get_by_themselves_is_none() -> None:
-    guard = FloodGuard(1000.0)  # five hundred, whose lower master sends until they take over
+def test_expected_rate_raises_the_useless_packet_threshold() -> None:
+    guard = FloodGuard(1000.0)  # five hundred routers, whose lower-priority master sends until they take over
     assert not any(guard.take(ROUTER, useful=False, trusted=tuple, now=n / 1000) for n in range(5000))
 
 
-def test_a_sender_may_send_as_much_as_the_routers_of_a_socket_may_get_more() -> None:
+def test_expected_rate_raises_the_per_sender_threshold() -> None:
     guard = FloodGuard(1000.0)
     assert not any(guard.take(ROUTER, useful=True, trusted=tuple, now=n / (SENDER_PER_S + 900)) for n in range(9000))
 
 
-def test_in_a_flood_trusted_senders_and_those_of_valid_adverts_are_listened_to() -> None:
+def test_trusted_and_known_senders_are_read_during_a_flood() -> None:
     guard = FloodGuard()
     guard.take(ROUTER, useful=True, trusted=lambda: (MASTER,), now=1.0)
     assert flood(guard, USELESS_PER_S, 2.0) is False
@@ -54,7 +54,7 @@ def test_in_a_flood_trusted_senders_and_those_of_valid_adverts_are_listened_to()
     assert guard.deadline == 2.2 + QUIET_S
 
 
-def test_senders_of_valid_adverts_take_no_place_of_a_trusted_one() -> None:
+def test_known_senders_do_not_displace_trusted_ones() -> None:
     guard = FloodGuard()
     trusted = {f"192.0.2.{n}" for n in range(MAX_SENDERS + 5)}
     for n in range(MAX_SENDERS):
@@ -64,7 +64,7 @@ def test_senders_of_valid_adverts_take_no_place_of_a_trusted_one() -> None:
     assert trusted <= {*guard.limited_to}
 
 
-def test_a_new_sender_of_valid_adverts_is_listened_to_from_the_first_that_is_heard() -> None:
+def test_new_sender_is_read_after_its_first_valid_advert() -> None:
     guard = FloodGuard()
     flood(guard, USELESS_PER_S + 1, 1.0)
     assert guard.limited_to == (MASTER,)
@@ -73,7 +73,7 @@ def test_a_new_sender_of_valid_adverts_is_listened_to_from_the_first_that_is_hea
     assert not guard.take(ROUTER, useful=True, trusted=lambda: (MASTER,), now=3.1)
 
 
-def test_a_sender_that_is_not_heard_any_more_is_forgotten() -> None:
+def test_silent_sender_expires() -> None:
     guard = FloodGuard()
     guard.take(ROUTER, useful=True, trusted=lambda: (MASTER,), now=1.0)
     flood(guard, USELESS_PER_S + 1, 2.0)
@@ -81,7 +81,7 @@ def test_a_sender_that_is_not_heard_any_more_is_forgotten() -> None:
     assert guard.limited_to == (MASTER,)
 
 
-def test_a_sender_of_valid_adverts_without_end_is_a_flood_itself() -> None:
+def test_excessive_valid_adverts_from_one_sender_are_a_flood() -> None:
     guard = FloodGuard()
     for n in range(SENDER_PER_S + 1):
         guard.take(ROUTER, useful=True, trusted=lambda: (MASTER,), now=1.0 + n / 10_000)
@@ -95,10 +95,10 @@ def test_the_flood_ends_after_a_time_without_a_useless_packet() -> None:
     assert not guard.expire(1.0 + QUIET_S)
     assert guard.expire(5.0 + QUIET_S)
     assert guard.limited_to is None
-    assert flood(guard, USELESS_PER_S + 1, 20.0), "a second one is noticed like the first"
+    assert flood(guard, USELESS_PER_S + 1, 20.0), "a second flood is detected too"
 
 
-def test_senders_without_end_take_no_memory() -> None:
+def test_memory_is_bounded_with_unlimited_senders() -> None:
     guard = FloodGuard()
     for n in range(100_000):
         guard.take(f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}", useful=True, trusted=tuple, now=n / 400)
@@ -108,17 +108,17 @@ def test_senders_without_end_take_no_memory() -> None:
     assert len(guard._by_sender) <= USELESS_PER_S + 1
 
 
-# -- a director in a flood -----------------------------------------------------------------------------------------------
+# -- the VRRP engine during a flood --------------------------------------------------------------------------------------
 
 
 def forge(host, count, *, priority=50, vrid=51, seconds=1.0):
-    """Send adverts of ``count`` forged senders within some seconds, beside those of the peer, which come every second."""
+    """Send adverts from ``count`` forged senders within ``seconds``, in addition to the peer's advert every second."""
     for n in range(count):
         receive_advert(host, priority, source=f"10.9.{n // 250 % 250}.{n % 250 + 1}", vrid=vrid)
         wait(host, seconds / count)
 
 
-def test_a_backup_in_a_flood_stays_backup_and_hears_its_master():
+def test_flooded_backup_stays_backup_and_receives_its_master():
     host = started(instance(priority=100), settle=0.5)
     receive_advert(host, 200)
     for _ in range(20):
@@ -127,17 +127,20 @@ def test_a_backup_in_a_flood_stays_backup_and_hears_its_master():
     assert machine(host).state is State.BACKUP
     assert machine(host).master_address == PEER
     flood = [line for line in texts(host) if "flood" in line]
-    assert flood == [f"V hears a flood of adverts: the last from 10.9.2.3: listening to {PEER} and one in 1024 packets of others"]
+    assert flood == [
+        f"V is receiving a flood of VRRP adverts: last sender 10.9.2.3; reading only known senders ({PEER}) and 1 in "
+        "1024 other packets"
+    ]
     wait(host, 2.0)
     receive_advert(host, 200)
     for _ in range(12):
         wait(host, 1.0)
         receive_advert(host, 200)
-    assert [line for line in texts(host) if "flood" in line][1:] == ["no longer: V hears a flood of adverts"]
+    assert [line for line in texts(host) if "flood" in line][1:] == ["Problem cleared: V is receiving a flood of VRRP adverts"]
     assert machine(host).state is State.BACKUP
 
 
-def test_adverts_of_a_lower_master_that_is_followed_do_not_prolong_a_flood():
+def test_adverts_of_a_followed_lower_priority_master_do_not_prolong_a_flood():
     host = started(instance(priority=100, preempt=False), settle=0.5)
     receive_advert(host, 50)
     forge(host, 2000, vrid=77)
@@ -145,33 +148,33 @@ def test_adverts_of_a_lower_master_that_is_followed_do_not_prolong_a_flood():
         receive_advert(host, 50)
         wait(host, 1.0)
     assert machine(host).state is State.BACKUP
-    assert texts(host)[-1] == "no longer: V hears a flood of adverts"
+    assert texts(host)[-1] == "Problem cleared: V is receiving a flood of VRRP adverts"
 
 
-def test_a_master_in_a_flood_of_lower_adverts_yields_to_a_higher_one_that_is_found_among_them():
+def test_flooded_master_steps_down_for_a_sampled_higher_priority_advert():
     host = started(instance(priority=100))
     assert machine(host).state is State.MASTER
     forge(host, 2000)
     assert any("flood" in line for line in texts(host))
     for n in range(2000):
-        for last in (n, n + 1):  # three packets a turn: whatever is sampled is not always the same
+        for last in (n, n + 1):  # three packets per round, so that the sample is not always the same one
             receive_advert(host, 50, source=f"10.8.{last // 250}.{last % 250 + 1}")
         receive_advert(host, 200)
     assert machine(host).state is State.BACKUP
     assert machine(host).master_address == PEER
 
 
-def test_a_flood_on_a_socket_that_is_opened_again_is_noticed_again():
+def test_flood_is_detected_again_after_the_socket_is_reopened():
     host = started(instance(priority=100), settle=0.5)
     forge(host, 2000, vrid=77)
     for group in ("224.0.0.19", "224.0.0.18"):
         host.reload(file(instance(priority=100, multicast_group=group)))
     wait(host, 1.5)
     forge(host, 2000, vrid=77)
-    assert len([line for line in texts(host) if line.startswith("V hears a flood")]) == 2
+    assert len([line for line in texts(host) if line.startswith("V is receiving a flood")]) == 2
 
 
-def test_a_filter_that_routers_share_is_lifted_though_the_one_that_got_it_has_gone():
+def test_shared_filter_is_removed_after_its_first_router_is_deleted():
     shared = {"source_address": "10.0.0.1", "unicast_peers": (PEER,), "transport": VrrpTransport(udp_port=1985)}
     both = [instance(name, virtual_router_id=vrid, addresses=(), **shared) for name, vrid in (("A", 51), ("B", 52))]
     director = started(*both, settle=0.5).director
@@ -188,7 +191,7 @@ def test_a_filter_that_routers_share_is_lifted_though_the_one_that_got_it_has_go
     assert not director.hearing.floods.guards
 
 
-def test_a_flood_on_a_socket_whose_routers_have_gone_ends_without_an_order():
+def test_flood_on_a_closed_socket_is_cleared_without_a_filter_change():
     director = started(instance(), settle=0.5).director
     packet = PacketReceived(frozenset(("V",)), bytes([0x31, 77, 1, 0, 0, 1, 0, 0]), Envelope("10.0.0.77", "224.0.0.18", 255))
     for n in range(USELESS_PER_S + 5):
@@ -198,7 +201,7 @@ def test_a_flood_on_a_socket_whose_routers_have_gone_ends_without_an_order():
     assert not director.hearing.floods.guards
 
 
-def test_a_filter_that_routers_share_is_lifted_when_one_of_them_opens_the_socket_again():
+def test_shared_filter_is_removed_when_a_router_reopens_the_socket():
     director = started(instance(), settle=0.5).director
     packet = PacketReceived(frozenset(("V",)), bytes([0x31, 77, 1, 0, 0, 1, 0, 0]), Envelope("10.0.0.77", "224.0.0.18", 255))
     for n in range(USELESS_PER_S + 5):

@@ -1,4 +1,4 @@
-"""What a plan says. That a reload then does it is shown by every history of ``tests/sim``."""
+"""The steps of a plan. Every scenario in ``tests/sim`` verifies that a reload then performs them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def texts(steps):
     return [line_of(step) for step in steps]
 
 
-# -- director ------------------------------------------------------------------------------------------------------------
+# -- VRRP ----------------------------------------------------------------------------------------------------------------
 
 
 def test_a_plan_of_the_same_file_is_empty():
@@ -44,12 +44,12 @@ def test_a_plan_of_the_same_file_is_empty():
     assert host.plan(file(instance())) == []
 
 
-def test_addresses_that_come_and_go_are_said_with_what_clients_lose():
+def test_address_changes_are_listed_with_their_impact():
     host = started()
     other = VirtualAddress(address="10.0.0.10", prefix_length=24)
     assert texts(host.plan(file(instance(addresses=(other,))))) == [
         "add address 10.0.0.10/24 dev eth0",
-        "remove address 10.0.0.9/24 dev eth0 (its clients lose it, unless another node takes it over)",
+        "remove address 10.0.0.9/24 dev eth0 (it becomes unreachable unless another node takes it over)",
     ]
 
 
@@ -70,18 +70,18 @@ def test_a_new_instance_is_shown_up_to_its_first_state():
     ]
 
 
-def test_a_change_of_identity_gives_up_mastery():
+def test_identity_change_steps_down():
     host = started()
     steps = host.plan(file(instance(virtual_router_id=60)))
     assert "change state V: BACKUP: virtual_router_id changed (no node is master until another takes over)" in texts(steps)
 
 
-def test_a_priority_is_said_as_a_sum_of_before_and_after():
+def test_priority_change_shows_both_values():
     host = started()
     assert texts(host.plan(file(instance(priority=90)))) == ["change priority V: 100 → 90"]
 
 
-def test_a_rehearsal_changes_nothing():
+def test_dry_run_changes_nothing():
     host = started()
     host.plan(file())
     host.plan(file(instance(virtual_router_id=60, priority=1)))
@@ -90,7 +90,7 @@ def test_a_rehearsal_changes_nothing():
     assert host.plan(file(instance())) == []
 
 
-def test_a_host_without_a_director_plans_nothing():
+def test_host_without_a_vrrp_engine_plans_nothing():
     assert made().plan(file(instance())) == []
 
 
@@ -115,7 +115,7 @@ def balancing(configuration, dead=()):
     return host
 
 
-def test_servers_are_said_with_their_weights_and_their_connections():
+def test_server_changes_show_weights_and_connections():
     host = balancing(services(server(1), server(2), scheduler="rr"))
     key, state = next(iter(host.table.items()))
     busy = tuple(msgspec.structs.replace(each, active=3, inactive=2) for each in state.servers)
@@ -137,7 +137,7 @@ def test_a_server_that_is_down_is_not_added():
     assert not [step for step in steps if step.do in (Do.ADD_SERVER, Do.EDIT_SERVER)]
 
 
-def test_a_check_is_said_with_what_changes():
+def test_check_change_shows_the_changed_settings():
     host = balancing(services(server(1)))
     endpoint = Endpoint("10.0.0.1", 80)
     slower = (TcpCheck(timing=TIMING, connect=endpoint, connect_timeout_s=2.5),)
@@ -151,7 +151,7 @@ def page(*urls, timing=TIMING, **changes):
 
 
 @pytest.mark.parametrize(
-    ("new", "said"),
+    ("new", "expected"),
     [
         (page(Url(path="/health")), "urls path / → /health"),
         (page(Url(path="/", status_codes=((200, 200), (300, 399)))), "urls status_codes none → 200 300-399"),
@@ -160,18 +160,18 @@ def page(*urls, timing=TIMING, **changes):
         (page(Url(path="/"), bind=Endpoint("10.0.0.9")), "bind none → 10.0.0.9:0"),
     ],
 )
-def test_what_changes_deep_in_a_check_is_said_in_words(new, said):
+def test_nested_check_settings_are_described(new, expected):
     host = balancing(services(server(1, checks=(page(Url(path="/")),))))
-    assert [step.detail for step in host.plan(services(server(1, checks=(new,))))] == [said]
+    assert [step.detail for step in host.plan(services(server(1, checks=(new,))))] == [expected]
 
 
-def test_a_quorum_that_a_reload_loses_is_said():
+def test_lost_quorum_is_listed():
     host = balancing(services(server(1), server(2)))
     steps = host.plan(services(server(1), quorum=2))
-    assert "change quorum [192.0.2.1]:tcp:80: lost with weight 1 (its servers get no clients any more)" in texts(steps)
+    assert "change quorum [192.0.2.1]:tcp:80: lost with weight 1 (its servers no longer receive clients)" in texts(steps)
 
 
-def test_services_of_other_programs_are_no_part_of_a_plan():
+def test_services_of_other_programs_are_not_in_the_plan():
     host = balancing(services(server(1)))
     foreign = balancing(services(server(9), port=99)).table
     observed = [*host.table.values(), *foreign.values()]
@@ -179,7 +179,7 @@ def test_services_of_other_programs_are_no_part_of_a_plan():
 
 
 class Counted(tuple):
-    """Servers of a service that count how often somebody goes through them."""
+    """A tuple of servers that counts how often it is iterated."""
 
     rounds = 0
 
@@ -188,7 +188,7 @@ class Counted(tuple):
         return super().__iter__()
 
 
-def test_a_plan_of_many_servers_goes_through_them_a_few_times_not_once_for_each():
+def test_plan_iterates_over_the_servers_a_constant_number_of_times():
     host = balancing(services(*(server(number) for number in range(1, 201))))
     observed = [msgspec.structs.replace(state, servers=Counted(state.servers)) for state in host.table.values()]
     slower = services(*(server(number, weight=2) for number in range(1, 101)))
@@ -196,16 +196,16 @@ def test_a_plan_of_many_servers_goes_through_them_a_few_times_not_once_for_each(
     assert 0 < Counted.rounds < 20
 
 
-def test_clients_that_a_hash_moves_are_counted():
+def test_share_of_remapped_clients_is_listed():
     host = balancing(services(server(1), server(2), scheduler="sh"))
     steps = host.plan(services(server(1), scheduler="sh"))
-    assert "edit service TCP 192.0.2.1:80: hash table (about 50.0% of its clients get another server)" in texts(steps)
+    assert "edit service TCP 192.0.2.1:80: hash table (about 50.0% of its clients move to another server)" in texts(steps)
 
 
-def test_a_server_that_is_added_comes_before_the_others_of_a_hash():
+def test_added_server_comes_first_in_the_hash_table():
     host = balancing(services(server(1), server(2), scheduler="sh"))
     (moved,) = [step.breaks for step in host.plan(services(server(1), server(2), server(3), scheduler="sh")) if step.breaks]
-    assert moved == "about 67.2% of its clients get another server"
+    assert moved == "about 67.2% of its clients move to another server"
 
 
 # -- trackers ------------------------------------------------------------------------------------------------------------
@@ -215,7 +215,7 @@ def script(name, **changes):
     return VrrpScript(name=name, script=Script(("/bin/true",)), **changes)
 
 
-def test_trackers_that_come_go_and_change_are_said():
+def test_tracker_changes_are_listed():
     former = Trackers(scripts=(script("a"), script("b")), files=(TrackFile(name="f", path="/f"),))
     new = Trackers(scripts=(script("b", rise=3), script("c")), processes=(TrackProcess(name="p", process="nginx"),))
     assert texts(tracker_steps(former, new)) == [
@@ -228,7 +228,7 @@ def test_trackers_that_come_go_and_change_are_said():
     assert tracker_steps(new, new) == []
 
 
-# -- moves ---------------------------------------------------------------------------------------------------------------
+# -- remapped clients ----------------------------------------------------------------------------------------------------
 
 
 def entries(*numbers, weight=1):
@@ -236,22 +236,22 @@ def entries(*numbers, weight=1):
 
 
 @pytest.mark.parametrize("scheduler", ["sh", "mh"])
-def test_the_same_servers_move_nobody(scheduler):
+def test_unchanged_servers_remap_no_clients(scheduler):
     assert moved_share(scheduler, entries(1, 2, 3), entries(1, 2, 3)) == 0.0
 
 
 @pytest.mark.parametrize("scheduler", ["sh", "mh"])
-def test_all_clients_move_where_the_first_server_comes_or_the_last_one_goes(scheduler):
+def test_all_clients_move_when_the_first_server_is_added_or_the_last_removed(scheduler):
     assert moved_share(scheduler, entries(1), []) == 1.0
     assert moved_share(scheduler, [], entries(1)) == 1.0
     assert moved_share(scheduler, [], []) == 0.0
 
 
-def test_maglev_moves_little_more_than_the_clients_of_the_server_that_goes():
+def test_maglev_remaps_little_more_than_the_clients_of_the_removed_server():
     assert 0.1 < moved_share("mh", entries(*range(1, 11)), entries(*range(1, 10))) < 0.15
 
 
-def test_maglev_moves_all_or_none_without_a_weight():
+def test_maglev_remaps_all_clients_when_all_weights_were_0():
     assert moved_share("mh", entries(1, 2, weight=0), entries(1, 2)) == 1.0
 
 
@@ -260,6 +260,6 @@ def test_a_server_that_maglev_drains_keeps_its_slots():
 
 
 @pytest.mark.parametrize("scheduler", ["rr", "wlc", "fo"])
-def test_other_schedulers_move_nobody(scheduler):
+def test_non_hashing_schedulers_remap_no_clients(scheduler):
     host = balancing(services(server(1), server(2), scheduler=scheduler))
     assert not [step for step in host.plan(services(server(1), scheduler=scheduler)) if "another server" in step.breaks]

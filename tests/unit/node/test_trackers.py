@@ -42,7 +42,7 @@ def started(configuration, unusable=None):
 
 
 def run(trackers, reason, now):
-    """Start the script that is due, and end it with this result; return what follows."""
+    """Start the script that is due, finish it with this result, and return the effects."""
     (start,) = [effect for effect in trackers.expire(now) if isinstance(effect, RunScript)]
     return trackers.script_ended(start.run, reason, now)
 
@@ -64,14 +64,14 @@ def test_a_script_runs_at_the_start_and_every_interval():
     assert trackers.expire(2.0) == [RunScript("chk", 2, COMMAND, 1.0)]
 
 
-def test_a_reload_runs_a_script_that_it_does_not_change():
+def test_reload_reruns_an_unchanged_script():
     trackers = started(file(scripts=(CHK,)))
     run(trackers, "", 0.0)
     trackers.configure(file(scripts=(CHK,)), {}, 0.5)
     assert trackers.deadline() == 0.5
 
 
-def test_a_verdict_is_a_line_and_an_observation_and_the_same_again_is_nothing():
+def test_script_status_is_logged_and_observed_only_on_change():
     trackers = started(file(scripts=(CHK,)))
     assert run(trackers, "", 0.0) == [Log("VRRP_Script(chk) succeeded"), Observation(TrackerKind.SCRIPT, 1, "chk")]
     assert run(trackers, "", 2.0) == []
@@ -88,7 +88,7 @@ def test_init_fail_is_observed_before_the_first_run():
     assert observations(trackers.configure(file(scripts=(changed,)), {}, 0.0)) == [(TrackerKind.SCRIPT, "chk", 0)]
 
 
-def test_a_script_that_cannot_run_is_not_tracked_and_a_condition_until_it_can():
+def test_unusable_script_is_untracked_and_raises_a_problem():
     trackers = node.Trackers()
     unusable = {"chk": "/bin/check: No such file or directory"}
     effects = trackers.configure(file(scripts=(CHK,)), unusable, 0.0)
@@ -110,7 +110,7 @@ def test_a_removed_script_is_stopped_and_its_late_result_ignored():
     assert (trackers.observed, trackers.deadline()) == ({}, None)
 
 
-def test_another_command_stops_the_run_of_the_former_and_keeps_the_verdict():
+def test_changed_command_stops_the_running_script_and_keeps_the_status():
     trackers = started(file(scripts=(CHK,)))
     run(trackers, "", 0.0)
     trackers.expire(2.0)
@@ -134,7 +134,7 @@ def test_files_are_watched_and_their_numbers_observed_when_they_change():
 
 
 @pytest.mark.parametrize("number", [MAX_NUMBER + 1, -(2**40)])
-def test_a_number_out_of_range_leaves_the_former_one(number):
+def test_out_of_range_value_keeps_the_previous_one(number):
     trackers = started(file(files=(MODE,)))
     trackers.file_read("mode", 5)
     assert observations(trackers.file_read("mode", number)) == []

@@ -107,7 +107,7 @@ class PlaneTable:
             effects.append(hold_if(Kind.PLANE_LIMITED, "data plane", refusals, ask="relevo status --listing"))
         symptoms = {state.listening: Kind.SERVICE_DOWN for state in matched.observed if state.cannot_listen}
         if matched.problem:
-            symptoms[f"Connection sync failed: {matched.problem}"] = Kind.SYNC_FAILS
+            symptoms[f"connection sync failed: {matched.problem}"] = Kind.SYNC_FAILS
         effects += [Symptom(text, kind=kind) for text, kind in sorted(symptoms.items()) if text not in self._problems]
         self._problems = set(symptoms)
         if not self.ready and not self._services.first_round.awaited:

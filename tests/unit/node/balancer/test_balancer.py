@@ -1,4 +1,4 @@
-"""The balancer's effects after checks, reloads and changes of the plane's table."""
+"""The balancer's effects after health checks, reloads and changes of the data plane's table."""
 
 import msgspec
 import pytest
@@ -117,13 +117,13 @@ class Story:
 # -- checks -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_server_that_dies_leaves_in_keepalived_s_words():
+def test_failed_server_is_removed_with_keepalived_log_lines():
     story = Story(service(server(1), server(2))).wait(2.0)
     story.effects.clear()
     story.dead = {at(1)}
     story.wait(10.0)
     assert story.texts() == [
-        "TCP_CHECK on service [10.0.0.1]:tcp:80 failed (connection refused): trying again.",
+        "TCP_CHECK on service [10.0.0.1]:tcp:80 failed (connection refused), retrying.",
         "TCP connection to [10.0.0.1]:tcp:80 failed (connection refused).",
         f"Check on service [10.0.0.1]:tcp:80 for VS {NAME} failed after 1 retry.",
         f"Removing service [10.0.0.1]:tcp:80 from VS {NAME}",
@@ -132,7 +132,7 @@ def test_a_server_that_dies_leaves_in_keepalived_s_words():
     assert story.table() == {at(2): 1}
 
 
-def test_it_returns_in_them_too_and_the_quorum_with_it():
+def test_recovered_server_is_added_and_restores_quorum():
     story = Story(service(server(1, http(1))), dead=[at(1)]).wait(2.0)
     assert story.table() == {}
     story.effects.clear()
@@ -146,7 +146,7 @@ def test_it_returns_in_them_too_and_the_quorum_with_it():
     assert story.events()[-1] == QuorumChanged(NAME, True, 1)
 
 
-def test_a_second_check_that_fails_is_an_event_and_no_line_of_service():
+def test_second_failing_check_is_an_event_without_a_transition():
     story = Story(service(server(1, tcp(1), http(1)), server(2)), dead=[at(1)]).wait(2.0)
     changes = [each for each in story.events() if isinstance(each, ServerChanged)]
     assert [(e.transition, e.check) for e in changes] == [(True, "TCP_CHECK"), (False, "HTTP_GET")]
@@ -159,11 +159,11 @@ def test_first_checks_are_spread_by_the_warm_up():
     assert balancer.expire(2.9) == []
     [probe] = balancer.expire(3.0)
     assert isinstance(probe, StartProbe)
-    assert balancer.deadline() is None, "no second probe while one runs"
+    assert balancer.deadline() is None, "no second probe starts while one is running"
 
 
 @pytest.mark.parametrize(("delay_loop_s", "together_at"), [(0.5, 0.505), (5.0, 1.02)])
-def test_checks_that_are_due_at_about_the_same_time_begin_together(delay_loop_s, together_at):
+def test_checks_due_in_the_same_slot_start_together(delay_loop_s, together_at):
     draws = iter((0.001, 0.002, 0.004))
     balancer = Balancer(lambda: next(draws))
     servers = (server(number, tcp(number, delay_loop_s=delay_loop_s, warmup_s=1.0)) for number in (1, 2, 3))
@@ -178,13 +178,13 @@ def test_the_result_of_a_cancelled_probe_is_ignored():
     [probe] = balancer.expire(1.0)
     assert balancer.receive(ProbeFinished(("gone", at(9), ("TCP_CHECK", 0)), Result()), 1.0) == []
     balancer.receive(ProbeFinished(probe.key, Result()), 1.1)
-    assert balancer.receive(ProbeFinished(probe.key, Result(Failure.TIMEOUT)), 1.2) == [], "a result that comes twice"
+    assert balancer.receive(ProbeFinished(probe.key, Result(Failure.TIMEOUT)), 1.2) == [], "a duplicate result is ignored"
 
 
 # -- reloads ----------------------------------------------------------------------------------------------------------
 
 
-def test_an_edited_check_keeps_its_verdict_until_its_next_result_which_comes_soon():
+def test_edited_check_keeps_its_status_and_is_probed_soon():
     story = Story(service(server(1), server(2)), dead=[at(1)]).wait(8.0)
     assert story.reload(service(server(1, tcp(1, retry=3)), server(2))) == []
     assert story.table() == {at(2): 1}
@@ -193,7 +193,7 @@ def test_an_edited_check_keeps_its_verdict_until_its_next_result_which_comes_soo
     assert story.table() == {at(1): 1, at(2): 1}
 
 
-def test_edited_checks_wait_for_no_warm_up_and_do_not_all_begin_at_once():
+def test_edited_checks_skip_the_warm_up_and_are_staggered():
     balancer, slow = Balancer(lambda: 0.9), {"delay_loop_s": 60.0, "warmup_s": 60.0}
     for retry in (1, 2):
         servers = [server(number, tcp(number, retry=retry, **slow)) for number in range(1, 101)]
@@ -201,30 +201,30 @@ def test_edited_checks_wait_for_no_warm_up_and_do_not_all_begin_at_once():
     assert [len(probes(balancer, now)) for now in (1.0, 1.1)] == [1, 99]
 
 
-def test_a_probe_by_former_settings_is_abandoned():
+def test_probe_with_old_settings_is_cancelled():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1)))), 0.0)
     [probe] = balancer.expire(1.0)
     assert AbandonProbe(probe.key) in balancer.receive(UseConfiguration(file(service(server(1, tcp(1, retry=3))))), 1.05)
     assert balancer.receive(ProbeFinished(probe.key, Result(Failure.TIMEOUT)), 1.1) == []
-    assert balancer.deadline() == 2.06  # the next slot of time after 2.05
+    assert balancer.deadline() == 2.06  # the first slot after 2.05
 
 
-def test_reloads_in_a_row_do_not_put_a_check_off():
+def test_repeated_reloads_do_not_postpone_a_check():
     balancer = Balancer(lambda: 0.0)
     for tenth in range(8):
         balancer.receive(UseConfiguration(file(service(server(1, tcp(1, retry=tenth % 2))))), tenth / 10)
     assert balancer.deadline() == 1.0
 
 
-def test_a_check_that_a_reload_removed_wakes_nobody():
+def test_removed_check_leaves_no_deadline():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1)))), 0.0)
     balancer.receive(UseConfiguration(file()), 0.5)
     assert balancer.deadline() is None
 
 
-def test_a_question_what_a_reload_would_do_puts_no_check_off():
+def test_dry_run_does_not_affect_the_check_schedule():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1)))), 0.0)
     asked = balancer.copy()
@@ -233,7 +233,7 @@ def test_a_question_what_a_reload_would_do_puts_no_check_off():
     assert balancer.deadline() == 1.0
 
 
-def test_another_kind_of_check_begins_with_the_verdict_that_the_server_has():
+def test_new_check_type_starts_with_the_server_status():
     story = Story(service(server(1), server(2)), dead=[at(1)]).wait(8.0)
     assert story.reload(service(server(1, http(1)), server(2))) == []
     assert story.table() == {at(2): 1}
@@ -269,9 +269,9 @@ def test_a_changed_weight_is_logged():
 def test_a_service_that_is_removed_loses_its_quorum_and_its_servers():
     story = Story(service(server(1)))
     gone = ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "reload", because("its virtual server was removed"))
-    assert story.reload() == [f"Removing VS {NAME} by a reload", QuorumChanged(NAME, False, 0), gone]
+    assert story.reload() == [f"Removing VS {NAME} (removed by a reload)", QuorumChanged(NAME, False, 0), gone]
     assert story.host.table == {}
-    came = [f"Adding VS {NAME} by a reload", f"Gained quorum 1+0=1 <= 1 for VS {NAME}", QuorumChanged(NAME, True, 1)]
+    came = [f"Adding VS {NAME} on reload", f"Gained quorum 1+0=1 <= 1 for VS {NAME}", QuorumChanged(NAME, True, 1)]
     assert story.reload(service(server(1))) == came
 
 
@@ -283,7 +283,7 @@ def test_a_service_that_is_removed_loses_its_quorum_and_its_servers():
         ({"alpha": True, "sorry_server": at(9)}, [QuorumChanged(NAME, False, 0)]),
     ],
 )
-def test_a_start_says_whether_there_is_a_quorum_as_keepalived_does(changes, events):
+def test_startup_reports_quorum_like_keepalived(changes, events):
     """keepalived runs quorum_up when it begins with a quorum, and quorum_down when it begins with the sorry server."""
     alpha = changes.pop("alpha", False)
     story = Story(service(server(1, tcp(1, alpha=alpha)), **changes))
@@ -292,34 +292,34 @@ def test_a_start_says_whether_there_is_a_quorum_as_keepalived_does(changes, even
     assert events[-1:] == [QuorumChanged(NAME, True, 1)]
 
 
-def test_a_server_that_fails_its_first_check_with_alpha_is_said_once():
+def test_first_check_failure_with_alpha_is_reported_once():
     story = Story(service(server(1, tcp(1, alpha=True))), dead=[at(1)]).wait(30.0)
     assert story.events() == [ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "TCP_CHECK", because("connection refused"))]
     assert not any("Removing service" in text for text in story.texts())
 
 
 @pytest.mark.parametrize("before", [(), (server(1, tcp(1, alpha=True), weight=3),)], ids=["added", "edited"])
-def test_a_server_of_a_reload_that_fails_its_first_check_with_alpha_is_said_too(before):
+def test_first_check_failure_with_alpha_is_reported_after_a_reload(before):
     story = Story(service(server(2), *before), dead=[at(1)])
     story.reload(service(server(2), server(1, tcp(1, alpha=True))))
     story.wait(30.0)
     assert story.events() == [ServerChanged(NAME, "[10.0.0.1]:tcp:80", False, True, "TCP_CHECK", because("connection refused"))]
 
 
-def test_a_stop_notifies_of_live_servers_of_services_with_omega():
+def test_shutdown_notifies_live_servers_of_omega_services():
     story = Story(service(server(1), server(2), omega=True), dead=[at(2)]).wait(8.0)
     assert story.host.balancer.services.shutdown_notice() == {NAME: ("[10.0.0.1]:tcp:80",)}
     assert Story(service(server(1))).host.balancer.services.shutdown_notice() == {}
 
 
 @pytest.mark.parametrize(("inhibit", "present"), [(False, ()), (True, ("[10.0.0.1]:tcp:80",))])
-def test_beside_the_sorry_server_only_inhibited_servers_are_there_to_leave(inhibit, present):
+def test_shutdown_with_sorry_server_notifies_only_inhibited_servers(inhibit, present):
     servers = [server(number, inhibit_on_failure=inhibit) for number in (1, 2)]
     story = Story(service(*servers, quorum=2, sorry_server=at(9), omega=True), dead=[at(2)]).wait(8.0)
     assert story.host.balancer.services.shutdown_notice() == {NAME: present}
 
 
-# -- the plane --------------------------------------------------------------------------------------------------------
+# -- data plane -------------------------------------------------------------------------------------------------------
 
 
 def state(key=None, **changes):
@@ -329,7 +329,7 @@ def state(key=None, **changes):
 OTHER = VirtualServer(endpoint=Endpoint("192.0.2.9", 80), protocol=Protocol.TCP).keys[0]
 
 
-def test_services_of_others_in_a_shared_table_are_left_alone_and_former_ones_of_ours_go():
+def test_shared_table_keeps_foreign_services_and_removes_owned_ones():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1)))), 0.0)
     observed = [state(OTHER), state()]
@@ -341,7 +341,7 @@ def test_services_of_others_in_a_shared_table_are_left_alone_and_former_ones_of_
     assert balancer.table.removals(observed, shared=True) == [DeleteService(observed[1].service.key)]
 
 
-def test_a_balancer_that_replaces_a_dead_one_removes_what_a_reload_removed_meanwhile():
+def test_restarted_balancer_removes_services_dropped_by_a_reload():
     balancer = Balancer(lambda: 0.0)
     balancer.table.recall(frozenset(service().keys))
     balancer.receive(UseConfiguration(file(global_defs=GlobalDefs(lvs_flush=True))), 0.0)
@@ -353,7 +353,7 @@ def test_a_balancer_that_replaces_a_dead_one_removes_what_a_reload_removed_meanw
     ("dead", "changes"),
     [((), {}), ((1,), {}), ((1, 2, 3), {}), ((1,), {"quorum": 2, "hysteresis": 1}), ((1, 2), {"max_unavailable": 34})],
 )
-def test_a_balancer_that_replaces_a_dead_one_goes_on_with_its_verdicts(alpha, dead, changes):
+def test_restarted_balancer_restores_check_status(alpha, dead, changes):
     declared = service(*(server(number, tcp(number, alpha=alpha)) for number in (1, 2, 3)), sorry_server=at(9), **changes)
     story = Story(declared, global_defs=GlobalDefs(rs_init_notifies=True)).wait(2.0)
     story.dead = {at(number) for number in dead}
@@ -367,7 +367,7 @@ def test_a_balancer_that_replaces_a_dead_one_goes_on_with_its_verdicts(alpha, de
     assert len(probes(successor, 21.0)) == 3
 
 
-def test_with_lvs_flush_they_are_ours_and_with_flush_on_stop_at_the_end():
+def test_lvs_flush_removes_foreign_services_at_startup_or_shutdown():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(global_defs=GlobalDefs(lvs_flush=True))), 0.0)
     assert balancer.table.operations([state(OTHER)], shared=True) == [DeleteService(OTHER)]
@@ -377,7 +377,7 @@ def test_with_lvs_flush_they_are_ours_and_with_flush_on_stop_at_the_end():
     assert balancer.table.removals([state(OTHER)], shared=True) == [DeleteService(OTHER)]
 
 
-def test_manual_services_of_a_plane_of_our_own_stay():
+def test_manual_services_in_a_private_table_are_kept():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file()), 0.0)
     balancer.table.manual.note(AddService(ServiceEntry(key=OTHER)), "")
@@ -385,7 +385,7 @@ def test_manual_services_of_a_plane_of_our_own_stay():
 
 
 @pytest.mark.parametrize("only_planned", [False, True])
-def test_a_manual_service_that_the_file_has_declared_goes_with_its_block(only_planned):
+def test_manual_service_is_owned_once_it_is_configured(only_planned):
     balancer = Balancer(lambda: 0.0)
     balancer.table.manual.note(AddService(state().service), "")
     declaring = balancer.copy() if only_planned else balancer
@@ -395,7 +395,7 @@ def test_a_manual_service_that_the_file_has_declared_goes_with_its_block(only_pl
     assert balancer.table.operations([state()], shared=False) == ([] if only_planned else [DeleteService(service().keys[0])])
 
 
-def test_the_plane_is_ready_once_and_each_problem_is_logged_once():
+def test_data_plane_ready_and_each_problem_are_reported_once():
     balancer = Balancer(lambda: 0.0)
     operation = AddService(ServiceEntry(key=OTHER))
     listening = state(
@@ -405,30 +405,30 @@ def test_the_plane_is_ready_once_and_each_problem_is_logged_once():
     refused = ((operation, "no room"),)
     first = balancer.receive(TableMatched(others, (operation,), refused, "no such interface"), 0.0)
     assert first == [
-        Hold(Kind.PLANE_LIMITED, "data plane", "it refused AddService: no room", ask="relevo status --listing"),
+        Hold(Kind.PLANE_LIMITED, "data plane", "AddService was rejected: no room", ask="relevo status --listing"),
         Symptom("cannot listen on 192.0.2.1:80: in use", kind=Kind.SERVICE_DOWN),
-        Symptom("connection synchronisation: no such interface", kind=Kind.SYNC_FAILS),
+        Symptom("connection sync failed: no such interface", kind=Kind.SYNC_FAILS),
         PlaneReady(),
     ]
     assert balancer.receive(TableMatched((listening,), (operation,), refused, "no such interface"), 5.0) == []
     assert balancer.receive(TableMatched((), (), (), ""), 10.0) == [Release(Kind.PLANE_LIMITED, "data plane")]
 
 
-def test_a_plane_that_does_not_answer_is_logged_once_and_its_return_too():
+def test_data_plane_failure_and_recovery_are_logged_once():
     balancer = Balancer(lambda: 0.0)
     assert balancer.receive(PlaneFailed("no answer"), 0.0) == [Symptom("no answer", kind=Kind.PLANE_FAILED)]
     assert balancer.receive(PlaneFailed("no answer"), 0.0) == []
     assert not balancer.table.ready
-    assert balancer.receive(TableMatched(()), 0.0) == [Log("the data plane answers again"), PlaneReady()]
+    assert balancer.receive(TableMatched(()), 0.0) == [Log("The data plane is responding again"), PlaneReady()]
 
 
-def test_settings_are_wanted_when_they_change():
+def test_settings_are_applied_only_when_they_change():
     balancer = Balancer(lambda: 0.0)
     sysctl = Sysctl("sloppy_tcp", (1,))
     balancer.receive(
         UseConfiguration(file(global_defs=GlobalDefs(lvs_timeouts=PlaneTimeouts(tcp_s=100), lvs_sysctls=(sysctl,)))), 0.0
     )
-    assert balancer.table.wanted_timeouts(PlaneTimeouts(900, 120, 300)) is None, "the plane was made with them"
+    assert balancer.table.wanted_timeouts(PlaneTimeouts(900, 120, 300)) is None, "the data plane was created with these timeouts"
     assert balancer.table.wanted_sysctls() == (sysctl, DRAINS)
     assert balancer.table.wanted_sysctls() is None
     balancer.receive(UseConfiguration(file()), 1.0)
@@ -437,10 +437,10 @@ def test_settings_are_wanted_when_they_change():
     assert balancer.table.wanted_sysctls() == (DRAINS,)
     kept = Sysctl(DRAINS.name, (0,))
     balancer.receive(UseConfiguration(file(global_defs=GlobalDefs(lvs_sysctls=(kept,)))), 2.0)
-    assert balancer.table.wanted_sysctls() == (kept,), "as IPVS has it"
+    assert balancer.table.wanted_sysctls() == (kept,), "a configured value overrides the default"
 
 
-def test_synchronisation_follows_the_instance():
+def test_connection_sync_role_follows_the_instance():
     instance = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addresses=(VirtualAddress(address="192.0.2.1"),))
     sync = GlobalDefs(lvs_sync_daemon=SyncDaemon(interface="eth1", instance="V"), lvs_sysctls=(Sysctl("sync_ports", (4,)),))
     balancer = Balancer(lambda: 0.0)
@@ -457,10 +457,10 @@ def test_synchronisation_follows_the_instance():
     assert (balancer.table.sync_task().roles, balancer.table.sync_task().sync_id) == (set(SyncRole), 7)
 
 
-# -- what a declaration asks for ---------------------------------------------------------------------------------------
+# -- logging and notification options ----------------------------------------------------------------------------------
 
 
-def test_each_failure_is_logged_where_the_file_says_so():
+def test_log_all_failures_logs_every_failure():
     lines = {}
     for wanted in (False, True):
         story = Story(service(server(1, tcp(1, retry=3, log_all_failures=wanted))))
@@ -469,12 +469,12 @@ def test_each_failure_is_logged_where_the_file_says_so():
         story.wait(20.0)
         lines[wanted] = [text for text in story.texts() if "on service" in text and "retries" not in text]
     failed = "TCP_CHECK on service [10.0.0.1]:tcp:80 failed (connection refused)"
-    assert lines[False] == [f"{failed}: trying again."]
+    assert lines[False] == [f"{failed}, retrying."]
     assert lines[True][:3] == [f"{failed}, {number} in a row." for number in (1, 2, 3)]
 
 
 @pytest.mark.parametrize(("wanted", "found"), [(True, ["[10.0.0.1]:tcp:80"]), (False, [])])
-def test_servers_that_are_up_at_the_start_are_told_once_where_the_file_says_so(wanted, found):
+def test_rs_init_notifies_reports_initial_servers_once(wanted, found):
     alpha = server(2, tcp(2, alpha=True))
     story = Story(service(server(1), alpha), global_defs=GlobalDefs(rs_init_notifies=wanted))
     assert [each.server for each in story.effects if isinstance(each, ServerFound)] == found
@@ -482,7 +482,7 @@ def test_servers_that_are_up_at_the_start_are_told_once_where_the_file_says_so(w
     assert not [each for each in reloaded if isinstance(each, ServerFound)]
 
 
-# -- weights by checks ------------------------------------------------------------------------------------------------
+# -- weights reported by checks ---------------------------------------------------------------------------------------
 
 
 def misc(number):
@@ -491,7 +491,7 @@ def misc(number):
 
 
 class Weighed:
-    """One server of weight 10 with these checks; ``say`` gives a result of one of them."""
+    """One server of weight 10 with these checks; ``say`` delivers a result of one of them."""
 
     def __init__(self, *checks, **changes):
         self.balancer, self.now = Balancer(lambda: 0.0), 0.0
@@ -522,7 +522,7 @@ def changing(before, after):
     return [f"Changing weight from {before} to {after} for active service [10.0.0.1]:tcp:80 of VS {NAME}"]
 
 
-def test_a_dynamic_check_sets_the_weight_and_several_add_up():
+def test_dynamic_check_weights_are_summed():
     """keepalived.conf(5): each adds the difference between its weight and the declared one."""
     story = Weighed(misc(1), misc(2))
     assert story.say(("MISC_CHECK", 0), instead(13)) == changing(10, 13)
@@ -533,7 +533,7 @@ def test_a_dynamic_check_sets_the_weight_and_several_add_up():
     assert story.say(("MISC_CHECK", 1), instead(0)) == [*changing(20, 0), f"Lost quorum 1-0=1 > 0 for VS {NAME}"]
 
 
-def test_a_check_that_fails_has_no_weight_any_more_and_says_nothing_of_it():
+def test_failed_check_drops_its_weight_without_a_log_line():
     story = Weighed(misc(1))
     story.say(("MISC_CHECK", 0), instead(30))
     assert story.say(("MISC_CHECK", 0), Result(Failure.SCRIPT, "exited with status 1")) == [
@@ -575,7 +575,7 @@ def test_the_weight_is_bounded():
         (FileCheck(track_file="other"), 5, 10),
     ],
 )
-def test_a_number_in_a_file(check, number, weight):
+def test_file_check_value_sets_weight_or_fails(check, number, weight):
     story = Weighed(check)
     assert story.weight() == 10
     story.read("f", number)
@@ -598,7 +598,7 @@ def test_a_server_is_up_while_its_bfd_session_is(alpha, weight):
     assert runner.machine.last.failure is Failure.SESSION
 
 
-def test_a_check_of_a_file_that_a_reload_adds_knows_its_number_and_one_that_stays_keeps_it():
+def test_file_check_value_survives_reloads():
     story = Weighed(tcp(1))
     story.read("f", 5)
     story.balancer.receive(UseConfiguration(file(service(server(1, tcp(1), FileCheck(track_file="f"), weight=10)))), 1.0)
@@ -611,7 +611,7 @@ def test_a_check_of_a_file_that_a_reload_adds_knows_its_number_and_one_that_stay
     assert story.weight() == 20
 
 
-def test_the_live_weight_counts_what_checks_make_of_it():
+def test_quorum_uses_weights_reported_by_checks():
     story = Weighed(misc(1), quorum=15)
     assert story.balancer.pools[NAME].state is State.DOWN
     lines = story.say(("MISC_CHECK", 0), instead(15))
@@ -620,21 +620,21 @@ def test_the_live_weight_counts_what_checks_make_of_it():
 
 
 @pytest.mark.parametrize(("before", "after", "served"), [({1}, {2}, {2}), ({1, 3}, {2}, {1, 2, 3})])
-def test_a_script_that_lets_a_second_server_in_has_the_only_other_one_asked_at_once(before, after, served):
-    """A primary has moved. Where several servers pass, the scripts choose no primary, and keep their times."""
+def test_misc_check_recovery_rechecks_the_only_other_passing_server(before, after, served):
+    """A database primary has moved. If several servers pass, the scripts do not select a primary, and keep their schedule."""
     passing = set(before)
     scripts = {number: misc(number) for number in (1, 2, 3)}
     scripts[2] = msgspec.structs.replace(scripts[2], timing=msgspec.structs.replace(TIMING, delay_loop_s=2.0))
     host = ServiceHost(lambda check: any(check == scripts[number] for number in passing))
     host.configure(file(service(*(server(number, script) for number, script in scripts.items()))))
-    host.run(2.0)  # all were asked after a second; the second one's turn comes after three, the others' after six
+    host.run(2.0)  # all were probed at 1 s; the second server is due again at 3 s, the others at 6 s
     passing = after
     host.run(3.5)
     (table,) = host.table.values()
     assert {state.server.endpoint for state in table.servers} == set(map(at, served))
 
 
-# -- equal checks -----------------------------------------------------------------------------------------------------
+# -- identical checks -------------------------------------------------------------------------------------------------
 
 
 def elsewhere(port, *servers, **changes):
@@ -642,7 +642,7 @@ def elsewhere(port, *servers, **changes):
 
 
 def answered(result, *services):
-    """Return a balancer that asked one check after a second, and had this result of it."""
+    """Return a balancer that has run one probe after a second and received this result."""
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(*services)), 0.0)
     (first,) = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
@@ -654,7 +654,7 @@ def probes(balancer, now):
     return [effect.key[0] for effect in balancer.expire(now) if isinstance(effect, StartProbe)]
 
 
-def test_a_server_in_a_hundred_services_is_asked_once_and_all_of_them_know():
+def test_identical_checks_of_a_hundred_services_share_one_probe():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(*(elsewhere(port, server(1), server(2)) for port in range(1, 101)))), 0.0)
     started = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
@@ -667,7 +667,7 @@ def test_a_server_in_a_hundred_services_is_asked_once_and_all_of_them_know():
     assert [len(probes(balancer, now)) for now in (2.0, 6.4, 6.5)] == [0, 0, 2]
 
 
-def test_another_check_of_the_same_server_is_asked_by_itself():
+def test_different_checks_of_one_server_are_probed_separately():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(
         UseConfiguration(
@@ -678,7 +678,7 @@ def test_another_check_of_the_same_server_is_asked_by_itself():
     assert len(probes(balancer, 1.0)) == 3
 
 
-def test_when_the_service_that_asks_is_removed_another_one_goes_on():
+def test_follower_takes_over_when_the_leader_is_removed():
     balancer = answered(Result(), elsewhere(1, server(1)), elsewhere(2, server(1)))
     balancer.receive(UseConfiguration(file(elsewhere(2, server(1)))), 2.0)
     assert probes(balancer, 5.9) == []
@@ -689,7 +689,7 @@ def test_when_the_service_that_asks_is_removed_another_one_goes_on():
     assert probes(balancer, 12.2) == ["[192.0.2.1]:tcp:2"]
 
 
-def test_a_new_service_begins_with_what_is_known_of_its_server():
+def test_new_service_starts_with_the_result_of_an_identical_check():
     balancer = answered(Result(Failure.REFUSED), elsewhere(1, server(1)))
     balancer.receive(UseConfiguration(file(elsewhere(1, server(1)), elsewhere(2, server(1)))), 2.0)
     assert [desired.servers for desired in balancer.table.desired()] == [(), ()]
@@ -704,7 +704,7 @@ def test_a_failure_counts_once_for_each_of_two_equal_checks():
         assert [len(desired.servers) for desired in balancer.table.desired()] == up
 
 
-def test_a_new_check_of_a_known_server_has_its_verdict_and_soon_a_result_of_the_equal_one():
+def test_new_check_keeps_server_status_and_advances_the_leader():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(elsewhere(1, server(1)), elsewhere(2, server(1, http(1))))), 0.0)
     for effect in balancer.expire(1.0):
@@ -715,13 +715,13 @@ def test_a_new_check_of_a_known_server_has_its_verdict_and_soon_a_result_of_the_
     assert probes(balancer, 3.0) == ["[192.0.2.1]:tcp:1"]
 
 
-def test_a_service_that_never_asked_passes_on_what_it_knows():
+def test_follower_passes_its_result_to_a_new_check():
     balancer = answered(Result(Failure.REFUSED), elsewhere(1, server(1)), elsewhere(2, server(1)))
     balancer.receive(UseConfiguration(file(elsewhere(2, server(1)), elsewhere(3, server(1)))), 2.0)
     assert [desired.servers for desired in balancer.table.desired()] == [(), ()]
 
 
-def test_a_new_service_begins_with_what_was_found_by_its_own_check_and_not_by_an_edited_one():
+def test_new_service_does_not_copy_the_result_of_an_edited_check():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(elsewhere(1, server(1, tcp(2))), elsewhere(2, server(1)))), 0.0)
     for effect in [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]:
@@ -730,14 +730,14 @@ def test_a_new_service_begins_with_what_was_found_by_its_own_check_and_not_by_an
     assert [len(desired.servers) for desired in balancer.table.desired()] == [1, 0, 0]
 
 
-def test_a_check_that_is_edited_in_one_service_is_its_own_from_then_on_and_may_become_equal_again():
+def test_edited_check_leaves_and_rejoins_its_group():
     balancer = Balancer(lambda: 0.0)
     both = file(elsewhere(1, server(1)), elsewhere(2, server(1)))
     balancer.receive(UseConfiguration(both), 0.0)
     (first,) = [effect for effect in balancer.expire(1.0) if isinstance(effect, StartProbe)]
     balancer.receive(ProbeFinished(first.key, Result()), 1.0)
     balancer.receive(UseConfiguration(file(elsewhere(1, server(1)), elsewhere(2, server(1, tcp(1, delay_loop_s=7.0))))), 2.0)
-    assert probes(balancer, 3.0) == ["[192.0.2.1]:tcp:2"]  # an edited check is asked soon
+    assert probes(balancer, 3.0) == ["[192.0.2.1]:tcp:2"]  # an edited check is probed soon
     balancer.receive(ProbeFinished(("[192.0.2.1]:tcp:2", at(1), ("TCP_CHECK", 0)), Result()), 3.0)
     assert probes(balancer, 6.0) == ["[192.0.2.1]:tcp:1"]
     balancer.receive(ProbeFinished(("[192.0.2.1]:tcp:1", at(1), ("TCP_CHECK", 0)), Result()), 6.0)
@@ -745,7 +745,7 @@ def test_a_check_that_is_edited_in_one_service_is_its_own_from_then_on_and_may_b
     assert len(probes(balancer, 100.0)) == 1
 
 
-def test_a_check_that_came_while_an_equal_one_was_asking_asks_when_that_one_is_gone():
+def test_check_added_during_a_probe_runs_after_the_leader_is_removed():
     balancer = answered(Result(), elsewhere(1, server(1)))
     assert probes(balancer, 6.0) == ["[192.0.2.1]:tcp:1"]
     balancer.receive(UseConfiguration(file(elsewhere(1, server(1)), elsewhere(2, server(1)))), 6.1)
@@ -753,8 +753,8 @@ def test_a_check_that_came_while_an_equal_one_was_asking_asks_when_that_one_is_g
     assert probes(balancer, 100.0) == ["[192.0.2.1]:tcp:2"]
 
 
-def test_what_a_check_knew_of_another_port_is_not_passed_on():
-    """The check of service 1 failed at another port, and is edited to be that of service 2, whose server nobody has asked yet."""
+def test_result_for_another_port_is_not_shared():
+    """The check of service 1 failed on another port. It is edited to equal that of service 2, which has no result yet."""
     draws = iter((0.0, *[0.5] * 9))
     balancer = Balancer(lambda: next(draws))
     slow = tcp(1, warmup_s=4.0)
@@ -775,7 +775,7 @@ def floating(*services):
     return file(*services, vrrp_instances=(instance,))
 
 
-def test_a_service_that_suspends_is_checked_only_while_its_address_is_here():
+def test_ha_suspend_checks_only_while_the_vip_is_local():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
     both = floating(elsewhere(1, server(1), ha_suspend=True), elsewhere(2, server(2)))
@@ -790,7 +790,7 @@ def test_a_service_that_suspends_is_checked_only_while_its_address_is_here():
     assert "[192.0.2.1]:tcp:1" not in probes(balancer, 100.0)
 
 
-def test_a_suspended_check_does_not_ask_for_others():
+def test_suspended_check_is_not_a_leader():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
     balancer.receive(UseConfiguration(floating(elsewhere(1, server(1), ha_suspend=True), elsewhere(2, server(1)))), 0.0)
@@ -798,7 +798,7 @@ def test_a_suspended_check_does_not_ask_for_others():
 
 
 @pytest.mark.parametrize(("alpha", "result", "servers"), [(False, Result(Failure.REFUSED), 0), (True, Result(), 1)])
-def test_a_service_that_resumes_gets_the_verdict_of_a_check_that_another_one_has_asked(alpha, result, servers):
+def test_resumed_service_gets_the_status_of_an_identical_check(alpha, result, servers):
     balancer, shared = Balancer(lambda: 0.0), server(1, tcp(1, alpha=alpha))
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
     balancer.receive(UseConfiguration(floating(elsewhere(1, shared, ha_suspend=True), elsewhere(2, shared))), 0.0)
@@ -809,7 +809,7 @@ def test_a_service_that_resumes_gets_the_verdict_of_a_check_that_another_one_has
     assert [len(desired.servers) for desired in balancer.table.desired()] == [servers, servers]
 
 
-def test_without_vrrp_and_for_addresses_of_no_instance_nothing_is_suspended():
+def test_ha_suspend_has_no_effect_on_addresses_outside_vrrp():
     for local, configuration in ((None, file), (frozenset(), file), (None, floating)):
         balancer = Balancer(lambda: 0.0)
         balancer.receive(LocalAddresses(local, frozenset()), 0.0)
@@ -817,14 +817,14 @@ def test_without_vrrp_and_for_addresses_of_no_instance_nothing_is_suspended():
         assert probes(balancer, 1.0) == ["[192.0.2.1]:tcp:1"]
 
 
-def test_a_sorry_server_may_be_reached_in_a_way_of_its_own():
+def test_sorry_server_has_its_own_forwarding_method():
     declared = service(server(1), sorry_server=at(9), sorry_forwarding=Forwarding.TUN, sorry_tunnel=Tunnel(TunnelKind.GRE))
     story = Story(declared, dead=[at(1)]).wait(8.0)
     (entry,) = [s.server for state in story.host.table.values() for s in state.servers]
     assert (entry.endpoint, entry.forwarding, entry.tunnel) == (at(9), Forwarding.TUN, Tunnel(TunnelKind.GRE))
 
 
-# -- what an administrator says ---------------------------------------------------------------------------------------
+# -- server overrides -------------------------------------------------------------------------------------------------
 
 
 def order(mode, weight=0, number=1):
@@ -840,7 +840,7 @@ def said(balancer, *orders):
     return [effect.text for effect in balancer.receive(Orders(orders), 1.0) if isinstance(effect, Log)]
 
 
-def test_an_order_overrides_checks_and_file_until_the_server_is_ready():
+def test_override_wins_over_checks_and_configuration_until_ready():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1, weight=5), server(2)))), 0.0)
     assert said(balancer, order(ServerMode.DRAIN)) == changing(5, 0)
@@ -853,7 +853,7 @@ def test_an_order_overrides_checks_and_file_until_the_server_is_ready():
     assert weights(balancer) == {at(1): 5, at(2): 1}
 
 
-def test_the_log_and_mails_say_who_took_a_server_out_and_why():
+def test_override_author_and_reason_appear_in_log_and_event():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1), server(2)))), 0.0)
     given = msgspec.structs.replace(order(ServerMode.MAINT), by="anna", reason="disk swap")
@@ -862,7 +862,7 @@ def test_the_log_and_mails_say_who_took_a_server_out_and_why():
     assert str(changed.reason) == "maint by anna: disk swap"
 
 
-def test_a_server_in_maintenance_is_still_checked_and_returns_with_what_was_found():
+def test_server_in_maintenance_is_still_checked():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1), server(2)))), 0.0)
     balancer.receive(Orders([order(ServerMode.MAINT)]), 0.0)
@@ -873,7 +873,7 @@ def test_a_server_in_maintenance_is_still_checked_and_returns_with_what_was_foun
     assert weights(balancer) == {at(2): 1}
 
 
-def test_an_order_stays_over_reloads_and_a_new_balancer_begins_with_it():
+def test_override_survives_reloads_and_balancer_restarts():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1), server(2)))), 0.0)
     balancer.receive(Orders([order(ServerMode.DRAIN)]), 0.0)
@@ -885,8 +885,8 @@ def test_an_order_stays_over_reloads_and_a_new_balancer_begins_with_it():
     assert weights(again) == {at(1): 0, at(2): 1}
 
 
-def test_a_balancer_that_begins_with_orders_tells_its_state_once():
-    """One that is started again must not say that a service is up, which runs scripts, and then that it is down."""
+def test_startup_with_overrides_reports_quorum_once():
+    """A restarted balancer must not report a service as up, which runs scripts, and then as down."""
     balancer = Balancer(lambda: 0.0)
     balancer.services.orders = tuple(order(ServerMode.MAINT, number=number) for number in (1, 2))
     effects = balancer.receive(UseConfiguration(file(service(server(1), server(2), sorry_server=at(9)))), 0.0)
@@ -894,7 +894,7 @@ def test_a_balancer_that_begins_with_orders_tells_its_state_once():
     assert not any(isinstance(each, ServerChanged) for each in effects)
 
 
-def test_a_new_check_of_a_server_in_maintenance_begins_with_the_verdict_of_the_others():
+def test_new_check_in_maintenance_starts_with_the_server_status():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1), server(2)))), 0.0)
     balancer.receive(Orders([order(ServerMode.MAINT)]), 0.0)
@@ -902,14 +902,14 @@ def test_a_new_check_of_a_server_in_maintenance_begins_with_the_verdict_of_the_o
     assert said(balancer) == [f"Adding service [10.0.0.1]:tcp:80 to VS {NAME} (ready)"]
 
 
-def test_the_last_server_drains_beside_the_sorry_server():
+def test_last_server_drains_while_the_sorry_server_is_active():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1), sorry_server=at(9)))), 0.0)
     balancer.receive(Orders([order(ServerMode.DRAIN)]), 0.0)
     assert weights(balancer) == {at(1): 0, at(9): 1}
 
 
-def test_the_lateness_of_checks_is_that_of_all_but_the_latest_hundredth():
+def test_check_lateness_is_the_99th_percentile():
     balancer = Balancer(lambda: 0.0)
     assert balancer.services.checks.lateness_s == 0.0
     balancer.receive(UseConfiguration(file(*(elsewhere(port, server(port)) for port in range(1, 200)))), 0.0)
@@ -931,7 +931,7 @@ def percent(number):
     return Result(detail=f"{number}%", weight=Weight(number, percent=True))
 
 
-def test_an_agent_says_a_share_of_the_declared_weight():
+def test_agent_percentage_scales_the_configured_weight():
     story = Weighed(agent())
     assert story.say(AGENT, percent(55)) == changing(10, 5)
     assert story.say(AGENT, percent(1)) == changing(5, 1)
@@ -941,7 +941,7 @@ def test_an_agent_says_a_share_of_the_declared_weight():
 
 
 @pytest.mark.parametrize("silence", [SILENT, Result(Failure.TIMEOUT), Result(Failure.REPLY, "hello")])
-def test_an_agent_that_does_not_answer_changes_nothing(silence):
+def test_unresponsive_agent_keeps_its_last_result(silence):
     story = Weighed(agent())
     assert story.say(AGENT, silence) == []
     assert story.weight() == 10
@@ -953,28 +953,28 @@ def test_an_agent_that_does_not_answer_changes_nothing(silence):
     assert story.say(AGENT, silence) == story.say(AGENT, silence) == []
     assert story.weight() is None
     last = story.balancer.services.checks.runners[NAME, at(1), AGENT].machine.last
-    assert str(last.reason) == f"agent says: maint; no news: {silence.reason}"
+    assert str(last.reason) == f"agent says: maint; no update since: {silence.reason}"
     story.say(AGENT, Result(detail="up"))
     assert story.weight() == 10
 
 
-# -- the first round ----------------------------------------------------------------------------------------------------
+# -- wait_for_checks ----------------------------------------------------------------------------------------------------
 
 
 def test_a_service_can_wait_for_the_first_result_of_every_check():
     slow = tcp(2, warmup_s=0.0, delay_loop_s=0.5)
     story = Story(service(server(1), server(2, slow), wait_for_checks=True), dead=[at(2)])
     assert story.table() == {}
-    assert story.texts()[1] == f"VS {NAME} takes no connections before each of its checks has had a result"
+    assert story.texts()[1] == f"VS {NAME} accepts no connections until each of its health checks has a result"
     story.wait(0.7)
     assert story.host.balancer.services.first_round.awaited == {NAME: {(NAME, at(1), ("TCP_CHECK", 0))}}
     assert story.table() == {}
     story.wait(1.0)
     assert story.table() == {at(1): 1}
-    assert story.texts()[-1] == f"VS {NAME} takes connections: each of its checks has had a result"
+    assert story.texts()[-1] == f"VS {NAME} now accepts connections: each of its health checks has a result"
 
 
-def test_a_service_that_waits_stays_as_a_former_run_left_it():
+def test_waiting_service_keeps_its_table_entry_from_the_previous_run():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(UseConfiguration(file(service(server(1), wait_for_checks=True))), 0.0)
     (wanted,) = balancer.table.desired()
@@ -982,13 +982,13 @@ def test_a_service_that_waits_stays_as_a_former_run_left_it():
     assert balancer.table.operations([left], shared=False) == []
 
 
-def test_a_reload_makes_no_service_wait_again():
+def test_reload_does_not_restart_the_wait_for_checks():
     story = Story(service(server(1), wait_for_checks=True)).wait(2.0)
     story.reload(service(server(1), server(2), wait_for_checks=True))
     assert story.table() == {at(1): 1, at(2): 1}
 
 
-# -- slow start, and servers that stay ------------------------------------------------------------------------------------
+# -- slow start and max_unavailable ---------------------------------------------------------------------------------------
 
 
 def test_a_slow_start_reaches_the_table_step_by_step():
@@ -996,27 +996,29 @@ def test_a_slow_start_reaches_the_table_step_by_step():
     story.dead = set()
     story.effects.clear()
     story.wait(5.5)
-    assert f"Adding service [10.0.0.1]:tcp:80 to VS {NAME}, to its full weight within 20 s" in story.texts()
+    assert f"Adding service [10.0.0.1]:tcp:80 to VS {NAME}, slow start over 20 s" in story.texts()
     began = story.host.balancer.pools[NAME].servers[at(1)].since
     weights = [story.wait(began + at_s - story.host.now).table()[at(1)] for at_s in (4.5, 10.5, 18.5, 19.5)]
     assert weights == [25, 55, 95, 100]
     assert not any("Changing weight" in text for text in story.texts())
 
 
-def test_a_server_that_is_kept_is_said():
+def test_server_kept_by_max_unavailable_is_reported():
     story = Story(service(server(1), server(2), max_unavailable=50)).wait(2.0)
     story.effects.clear()
     story.dead = {at(1), at(2)}
     story.wait(10.0)
     assert story.table() == {at(2): 1}
-    kept = f"Keeping service [10.0.0.2]:tcp:80 of VS {NAME}, which fails (connection refused): max_unavailable 50%"
+    kept = (
+        f"Keeping service [10.0.0.2]:tcp:80 of VS {NAME} despite a failed check (connection refused): max_unavailable 50% reached"
+    )
     assert kept in story.texts()
     assert story.events()[-1] == ServerChanged(
         NAME, "[10.0.0.2]:tcp:80", False, False, "TCP_CHECK", because("connection refused")
     )
 
 
-def test_a_reload_takes_no_more_servers_out_than_may_leave():
+def test_reload_respects_max_unavailable():
     story = Weighed(tcp(1))
     servers = [server(number) for number in range(1, 5)]
     story.balancer.receive(UseConfiguration(file(service(*servers, max_unavailable=25))), 0.0)
@@ -1027,20 +1029,20 @@ def test_a_reload_takes_no_more_servers_out_than_may_leave():
     assert len(desired.servers) == 3
 
 
-def test_the_plane_is_ready_after_the_first_round_and_no_address_comes_before():
+def test_data_plane_is_ready_only_after_the_first_checks():
     story = Story(service(server(1), wait_for_checks=True))
     assert PlaneReady() not in story.effects
     assert PlaneReady() in story.wait(2.0).effects
 
 
-def test_checks_that_need_the_address_are_not_waited_for():
+def test_suspended_checks_are_not_waited_for():
     balancer = Balancer(lambda: 0.0)
     balancer.receive(LocalAddresses(frozenset(), frozenset()), 0.0)
     balancer.receive(UseConfiguration(floating(elsewhere(1, server(1), ha_suspend=True, wait_for_checks=True))), 0.0)
     assert balancer.services.first_round.awaited == {}
 
 
-def test_a_plan_says_that_a_service_comes_after_its_first_checks():
+def test_plan_shows_a_service_that_waits_for_its_first_checks():
     story = Story(service(server(1)))
     steps = story.host.plan(
         file(service(server(1)), service(server(2), endpoint=Endpoint("192.0.2.2", 80), wait_for_checks=True))
@@ -1050,7 +1052,7 @@ def test_a_plan_says_that_a_service_comes_after_its_first_checks():
     ]
 
 
-def test_a_check_that_takes_over_from_one_that_was_asking_asks():
+def test_new_leader_is_scheduled_when_the_running_one_is_removed():
     balancer = Balancer(lambda: 0.0)
     one, other = service(server(1)), service(server(1), endpoint=Endpoint("192.0.2.2", 80))
     balancer.receive(UseConfiguration(file(one)), 0.0)
@@ -1060,7 +1062,7 @@ def test_a_check_that_takes_over_from_one_that_was_asking_asks():
     assert balancer.deadline() is not None
 
 
-def test_a_kept_server_keeps_what_its_agent_said_of_the_weight():
+def test_kept_server_retains_its_agent_weight():
     story = Weighed(agent(), max_unavailable=1)
     more = msgspec.structs.replace(
         story.configuration.virtual_servers[0], real_servers=(server(1, agent(), weight=10), server(2))
@@ -1073,7 +1075,7 @@ def test_a_kept_server_keeps_what_its_agent_said_of_the_weight():
     assert story.weight() == 0
 
 
-def test_with_alpha_a_server_waits_for_the_first_word_of_its_agent():
+def test_alpha_server_stays_down_until_its_agent_responds():
     patient = msgspec.structs.replace(agent(), timing=msgspec.structs.replace(agent().timing, alpha=True))
     story = Weighed(patient)
     story.say(AGENT, SILENT)
@@ -1084,7 +1086,7 @@ def test_with_alpha_a_server_waits_for_the_first_word_of_its_agent():
     assert story.weight() == 5
 
 
-def test_a_server_that_its_agent_drains_keeps_its_connections_beside_the_sorry_server():
+def test_server_drained_by_agent_stays_in_the_table_with_the_sorry_server():
     story = Weighed(agent(), sorry_server=at(9))
     story.say(AGENT, percent(0))
     (desired,) = story.balancer.table.desired()

@@ -1,4 +1,4 @@
-"""Dialogues about routes: what is announced, what is withheld and why, and how a node leaves."""
+"""BGP routes: when they are announced, when and why they are withheld, and how a node drains."""
 
 import msgspec
 import pytest
@@ -21,12 +21,12 @@ BGP = Bgp(drain_time_s=3.0, announcements=(Announcement(ROUTE, (NAME,)),))
 
 
 def announce(balancer, observed, now):
-    """What follows from a look at the plane's table; ``None``: it does not answer."""
+    """Return the effects of reading the data plane's table; ``None`` means that the data plane does not respond."""
     return balancer.receive(PlaneFailed("no answer") if observed is None else TableMatched(tuple(observed)), now)
 
 
 def routes(story):
-    """The route changes since the last call, each as a route or as the reason against it."""
+    """The route changes since the last call, each as a route or as the reason for withholding it."""
     found = [each for each in story.effects if isinstance(each, RouteChanged | Drained)]
     story.effects.clear()
     return [each if isinstance(each, Drained) else each.route or each.why for each in found]
@@ -36,7 +36,7 @@ def announced(*servers, dead=(), bgp=BGP, **changes):
     return Story(service(*(servers or (server(1),)), wait_for_checks=True, **changes), dead=dead, bgp=bgp)
 
 
-def test_a_route_comes_after_the_first_round_of_checks():
+def test_route_is_announced_after_the_first_checks():
     story = announced()
     assert routes(story) == []
     assert routes(story.wait(2.0)) == [ROUTE]
@@ -47,7 +47,7 @@ def test_a_service_without_servers_has_no_route_from_the_start():
     assert routes(story.wait(3.0)) == [Withheld.QUORUM]
 
 
-def test_a_lost_quorum_withdraws_it_and_says_why():
+def test_lost_quorum_withdraws_the_route_and_logs_the_reason():
     story = announced().wait(2.0)
     story.effects.clear()
     story.dead = {at(1)}
@@ -58,13 +58,13 @@ def test_a_lost_quorum_withdraws_it_and_says_why():
     assert routes(story.wait(6.0)) == [ROUTE]
 
 
-def test_a_sorry_server_is_the_last_resort_of_all_nodes():
+def test_route_is_marked_while_only_the_sorry_server_is_available():
     story = announced(dead=[at(1)], sorry_server=at(9))
     assert routes(story.wait(3.0)) == [ROUTE.marked()]
     assert GRACEFUL_SHUTDOWN in ROUTE.marked().communities
 
 
-def test_one_service_of_several_is_enough_where_the_line_says_any():
+def test_any_service_needs_only_one_service_up():
     other = service(server(2), endpoint=Endpoint("192.0.2.1", 443))
     both = Announcement(ROUTE, (NAME, other.name))
     for any_service, expected in ((False, [Withheld.QUORUM]), (True, [ROUTE])):
@@ -73,7 +73,7 @@ def test_one_service_of_several_is_enough_where_the_line_says_any():
         assert routes(story.wait(3.0))[-1:] == expected
 
 
-def test_a_route_that_comes_and_goes_waits_longer_each_time():
+def test_flapping_route_is_suppressed_for_increasing_times():
     story = announced().wait(2.0)
     waits = []
     for _ in range(7):
@@ -87,11 +87,11 @@ def test_a_route_that_comes_and_goes_waits_longer_each_time():
             story.wait(1.0)
             assert story.host.now < begun + 70
         waits.append(story.host.now - begun)
-    assert waits[:3] == [0, 0, 0], "its servers were away for longer"
+    assert waits[:3] == [0, 0, 0], "the servers were down for longer than the suppression time"
     assert 0 < waits[-2] < waits[-1] <= 60
 
 
-def test_flapping_is_a_reason_that_people_see():
+def test_flapping_is_reported_as_the_reason():
     story = announced().wait(2.0)
     for _ in range(8):
         story.dead = {at(1)}
@@ -101,7 +101,7 @@ def test_flapping_is_a_reason_that_people_see():
     assert Withheld.FLAPPING in routes(story)
 
 
-def test_an_address_that_moves_between_nodes_is_no_flapping_route():
+def test_vip_failovers_do_not_count_as_flapping():
     instance = VrrpInstance(name="VI", interface="eth0", virtual_router_id=5, addresses=(VirtualAddress(address="192.0.2.1"),))
     story = announced(bgp=BGP).wait(2.0)
     story.reload(service(server(1), wait_for_checks=True), bgp=BGP, vrrp_instances=(instance,))
@@ -113,7 +113,7 @@ def test_an_address_that_moves_between_nodes_is_no_flapping_route():
         assert RouteChanged(PREFIX, ROUTE) in announce(balancer, table(1), story.host.now)
 
 
-def test_a_new_service_whose_source_has_not_answered_withdraws_no_route():
+def test_new_service_awaiting_discovery_withdraws_no_route():
     found = Discovery(sources=())
     other = service(endpoint=Endpoint("192.0.2.1", 443), discovery=found)
     story = announced().wait(2.0)
@@ -123,7 +123,7 @@ def test_a_new_service_whose_source_has_not_answered_withdraws_no_route():
     assert routes(story.wait(5.0)) == []
 
 
-def test_a_service_whose_source_has_not_answered_leaves_the_route_to_the_others():
+def test_service_awaiting_discovery_leaves_the_decision_to_other_services():
     other = service(endpoint=Endpoint("192.0.2.1", 443), discovery=Discovery(sources=()))
     for any_service, at_first in ((False, []), (True, [ROUTE])):
         bgp = Bgp(announcements=(Announcement(ROUTE, (other.name, NAME), any_service=any_service),))
@@ -134,7 +134,7 @@ def test_a_service_whose_source_has_not_answered_leaves_the_route_to_the_others(
         assert routes(story) == [Withheld.QUORUM]
 
 
-def test_an_address_that_vrrp_has_elsewhere_is_not_announced():
+def test_vip_on_another_node_is_not_announced():
     instance = VrrpInstance(name="VI", interface="eth0", virtual_router_id=5, addresses=(VirtualAddress(address="192.0.2.1"),))
     story = announced(bgp=BGP).wait(2.0)
     assert routes(story) == [ROUTE]
@@ -148,7 +148,7 @@ def test_an_address_that_vrrp_has_elsewhere_is_not_announced():
     assert RouteChanged(PREFIX, ROUTE) in announce(balancer, table(1), story.host.now)
 
 
-def test_a_plane_that_is_silent_for_a_moment_changes_nothing_and_for_longer_withdraws():
+def test_unresponsive_data_plane_withdraws_routes_after_a_timeout():
     story = announced().wait(2.0)
     balancer, now = story.host.balancer, story.host.now
     assert announce(balancer, None, now) == [Symptom("no answer", kind=Kind.PLANE_FAILED)]
@@ -156,7 +156,7 @@ def test_a_plane_that_is_silent_for_a_moment_changes_nothing_and_for_longer_with
     assert RouteChanged(PREFIX, None, Withheld.DATA_PLANE, "no answer") in changes
 
 
-def test_a_plane_that_never_answers_a_new_balancer_withdraws_the_routes_of_the_former():
+def test_unresponsive_data_plane_withdraws_routes_after_a_balancer_restart():
     story = announced()
     balancer, now = story.host.balancer, story.host.now
     balancer.table.ready = False
@@ -164,10 +164,10 @@ def test_a_plane_that_never_answers_a_new_balancer_withdraws_the_routes_of_the_f
     assert RouteChanged(PREFIX, None, Withheld.DATA_PLANE, "no answer") in announce(balancer, None, now + 1.0)
 
 
-def test_a_service_that_the_plane_refuses_is_not_announced():
+def test_service_rejected_by_the_data_plane_is_not_announced():
     story = announced().wait(2.0)
     balancer, now = story.host.balancer, story.host.now
-    missing = f"{NAME}: the data plane does not have it"
+    missing = f"{NAME}: the service is missing from the data plane"
     assert RouteChanged(PREFIX, None, Withheld.DATA_PLANE, missing) in announce(balancer, [], now)
     assert RouteChanged(PREFIX, ROUTE) in announce(balancer, table(1), now)
     servers = (ServerState(server=ServerEntry(endpoint=at(1))),)
@@ -176,7 +176,7 @@ def test_a_service_that_the_plane_refuses_is_not_announced():
 
 
 @pytest.mark.parametrize(("dead", "changes"), [([], []), ([at(1)], [Withheld.QUORUM])])
-def test_where_one_service_is_enough_another_that_the_plane_refuses_is_one_that_is_down(dead, changes):
+def test_any_service_treats_a_rejected_service_as_down(dead, changes):
     other = service(server(2), endpoint=Endpoint("192.0.2.1", 443))
     announcement = Announcement(ROUTE, (NAME, other.name), any_service=True)
     story = Story(service(server(1)), other, dead=dead, bgp=Bgp(announcements=(announcement,))).wait(8.0)
@@ -184,7 +184,7 @@ def test_where_one_service_is_enough_another_that_the_plane_refuses_is_one_that_
     assert [each.why for each in found if isinstance(each, RouteChanged)] == changes
 
 
-def test_a_node_that_left_has_left_for_the_next_balancer_too():
+def test_drained_state_survives_a_balancer_restart():
     story = announced()
     story.host.balancer.receive(Leave(gone=True), story.host.now)
     assert set(routes(story.wait(4.0))) == {Withheld.DRAINED, Drained()}
@@ -192,19 +192,19 @@ def test_a_node_that_left_has_left_for_the_next_balancer_too():
     assert RouteChanged(PREFIX, ROUTE) in announce(story.host.balancer, table(1), story.host.now)
 
 
-def test_a_balancer_that_is_started_again_withdraws_nothing_before_it_knows_better():
+def test_restarted_balancer_withdraws_nothing_before_the_first_checks():
     story = announced()
     assert routes(story.wait(0.5)) == []
 
 
-def test_a_reload_that_no_longer_declares_a_route_withdraws_it_without_a_reason():
+def test_route_removed_by_a_reload_is_withdrawn_without_a_reason():
     story = announced().wait(2.0)
     routes(story)
     story.reload(service(server(1), wait_for_checks=True))
     assert routes(story) == [""]
 
 
-# -- leaving ----------------------------------------------------------------------------------------------------------
+# -- draining ---------------------------------------------------------------------------------------------------------
 
 
 def table(packets):
@@ -213,7 +213,7 @@ def table(packets):
 
 
 class Leaving:
-    """A node with a route that is told to leave; ``look`` gives it the packets so far, a quarter of a second later."""
+    """A draining node with one route. ``look`` advances the clock by 0.25 s and delivers the total packet count."""
 
     def __init__(self):
         self.story = announced().wait(2.0)
@@ -230,17 +230,17 @@ class Leaving:
         return [each if isinstance(each, Drained) else each.route or each.why for each in effects if not isinstance(each, Log)]
 
 
-def test_a_node_that_leaves_marks_its_routes_withdraws_them_when_traffic_has_moved_and_is_done_when_none_comes():
+def test_drain_marks_then_withdraws_routes_as_traffic_stops():
     node = Leaving()
     assert node.look(10) == [ROUTE.marked()]
     assert [node.look(packets) for packets in (20, 30, 30, 30, 30)] == [[]] * 5
     assert node.look(30) == [Withheld.DRAINED]
     assert [node.look(30) for _ in range(3)] == [[]] * 3
     assert node.look(30) == [Drained()]
-    assert Drained() in node.balancer.receive(Leave(), node.now), "who asks again is told at once"
+    assert Drained() in node.balancer.receive(Leave(), node.now), "a repeated request is answered immediately"
 
 
-def test_silence_counts_when_the_routes_are_marked_at_the_neighbours():
+def test_quiet_time_starts_when_the_marked_routes_are_installed():
     node = Leaving()
     node.speaks = False
     assert node.look(10) == [ROUTE.marked()]
@@ -249,7 +249,7 @@ def test_silence_counts_when_the_routes_are_marked_at_the_neighbours():
     assert [node.look(10) for _ in range(4)] == [[], [], [], [Withheld.DRAINED]]
 
 
-def test_traffic_that_does_not_move_gets_the_drain_time_twice():
+def test_continuous_traffic_gets_the_drain_time_twice():
     node = Leaving()
     begun = node.now
     said = {each: node.now - begun for packets in range(40) for each in node.look(packets)}
@@ -258,23 +258,23 @@ def test_traffic_that_does_not_move_gets_the_drain_time_twice():
     assert said[Drained()] == pytest.approx(6.0, abs=0.6)
 
 
-def test_it_can_come_back():
+def test_drain_can_be_cancelled():
     node = Leaving()
     node.look(1)
     node.balancer.receive(Leave(back=True), node.now)
     assert node.look(2) == [ROUTE]
 
 
-def test_a_node_without_routes_has_left_at_once():
+def test_node_without_routes_drains_immediately():
     story = Story(service(server(1))).wait(2.0)
     assert Drained() in story.host.balancer.receive(Leave(), story.host.now)
 
 
-def test_withdrawals_of_long_ago_are_not_counted_as_recent():
+def test_old_withdrawals_do_not_count_as_flapping():
     story = announced().wait(2.0)
     for now in (10.0, 1000.0, 1010.0):
         announce(story.host.balancer, None, now)
         announce(story.host.balancer, None, now + 1.0)
         effects = announce(story.host.balancer, [ServiceState(service=ServiceEntry(key=service().keys[0]))], now + 2.0)
     (change,) = (effect for effect in effects if isinstance(effect, RouteChanged))
-    assert change.text == "it was withdrawn 2 times lately: 1 s to wait"
+    assert change.text == "flap damping after 2 recent withdrawals, 1 s left"

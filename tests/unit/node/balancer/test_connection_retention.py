@@ -1,4 +1,4 @@
-"""Which servers keep their connections while checks fail: whatever moment a link chooses to blink, and what ends the waiting."""
+"""Which servers keep their connections while checks fail, for any timing of a link flap, and what ends the retention."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from tests.unit.node.balancer.test_balancer import NAME, at, file, server, servi
 TIMEOUT_S = 3.0
 SORRY = Endpoint("10.0.0.99", 80)
 Fault = Callable[[int, float], Failure | None]
-"""How the probe of a server, by its number, fails if it begins at a time."""
+"""Returns the failure of a probe, given the server's number and the probe's start time."""
 
 
 class Pool:
-    """Three servers on a virtual clock. ``cut`` says when the plane has reset the connections of each."""
+    """Three servers on a virtual clock. ``cut`` records when the data plane reset the connections of each."""
 
     def __init__(self, fault: Fault, seed: int = 0, *, timing: dict[str, Any] | None = None, **changes: Any) -> None:
         settings = changes.pop("global_defs", GlobalDefs())
@@ -61,7 +61,7 @@ class Pool:
 
 @pytest.mark.parametrize("failure", [Failure.TIMEOUT, Failure.UNREACHABLE])
 @pytest.mark.parametrize("changes", [{}, {"sorry_server": SORRY, "quorum": 3}, {"max_unavailable": 50}], ids=str)
-def test_a_link_that_blinks_costs_no_connection(failure: Failure, changes: dict[str, Any]) -> None:
+def test_link_flap_resets_no_connections(failure: Failure, changes: dict[str, Any]) -> None:
     for seed in range(60):
         chosen = random.Random(seed)
         timing = {"delay_loop_s": chosen.choice((1.0, 3.0, 6.0, 20.0)), "retry": chosen.choice((0, 1, 3))}
@@ -73,14 +73,14 @@ def test_a_link_that_blinks_costs_no_connection(failure: Failure, changes: dict[
         assert Pool(blink, seed, timing=timing, **changes).run(100) == {}, (seed, timing, begins, lasts)
 
 
-def test_a_server_that_stays_away_loses_its_connections_one_round_after_it_has_left() -> None:
+def test_dead_server_is_reset_one_round_after_its_removal() -> None:
     pool = Pool(lambda number, now: Failure.TIMEOUT if number == 1 and now > 20 else None)
     cut = pool.run(60)
     left_at = pool.balancer.services.pools[NAME].servers[at(1)].since
     assert cut == {1: pytest.approx(left_at + 5 + TIMEOUT_S, abs=0.1)}
 
 
-def test_one_that_does_not_come_back_with_the_others_loses_them_then() -> None:
+def test_server_that_does_not_recover_with_the_others_is_reset() -> None:
     pool = Pool(lambda number, now: Failure.TIMEOUT if now > 20 and (number == 1 or now < 200) else None)
     assert pool.run(200) == {}
     assert pool.run(230).keys() == {1}
@@ -88,7 +88,7 @@ def test_one_that_does_not_come_back_with_the_others_loses_them_then() -> None:
 
 @pytest.mark.parametrize(("changes", "lost"), [({}, 2), ({"sorry_server": SORRY}, 3)], ids=["alone", "sorry-server"])
 @pytest.mark.parametrize("failure", [Failure.STATUS, Failure.SCRIPT])
-def test_one_that_answers_loses_them_at_once_if_clients_have_somewhere_to_go(
+def test_responding_failed_server_is_reset_immediately_if_there_is_an_alternative(
     failure: Failure, changes: dict[str, Any], lost: int
 ) -> None:
     pool = Pool(lambda _, now: failure if now > 20 else None, **changes)
@@ -98,7 +98,7 @@ def test_one_that_answers_loses_them_at_once_if_clients_have_somewhere_to_go(
     assert all(time == servers[at(number)].since for number, time in cut.items())
 
 
-def test_whom_an_administrator_removes_loses_them_at_once() -> None:
+def test_server_removed_by_an_administrator_is_reset_immediately() -> None:
     pool = Pool(lambda _, now: Failure.TIMEOUT if now > 20 else None)
     assert pool.run(60) == {}
     pool.give(Orders((ServerOrder(service=NAME, server=str(at(1)), mode=ServerMode.MAINT),)))
@@ -111,12 +111,12 @@ def test_whom_an_administrator_removes_loses_them_at_once() -> None:
 @pytest.mark.parametrize(
     "changes", [{"protocol": Protocol.UDP}, {"global_defs": GlobalDefs(lvs_sysctls=(Sysctl("expire_nodest_conn", (1,)),))}]
 )
-def test_datagrams_do_not_wait_nor_anybody_where_the_file_says_so(changes: dict[str, Any]) -> None:
+def test_no_retention_for_udp_or_with_expire_nodest_conn(changes: dict[str, Any]) -> None:
     assert len(Pool(lambda _, now: Failure.TIMEOUT if now > 20 else None, **changes).run(60)) == 3
 
 
 @pytest.mark.parametrize("changes", [{}, {"sorry_server": SORRY, "quorum": 3}], ids=["alone", "sorry-server"])
-def test_servers_that_start_as_down_keep_a_former_daemons_connections_until_they_fail(changes: dict[str, Any]) -> None:
+def test_alpha_servers_retain_connections_until_a_check_fails(changes: dict[str, Any]) -> None:
     pool = Pool(lambda number, _: Failure.STATUS if number == 1 else None, timing={"alpha": True}, **changes)
     runners = pool.balancer.services.checks.runners
     for tenth in range(60):

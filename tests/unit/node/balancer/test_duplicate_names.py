@@ -4,7 +4,7 @@ from relevo.model import Protocol, VirtualServer
 from tests.unit.node.balancer.test_balancer import Story, at, http, server, service, tcp
 
 
-def test_a_dead_server_stays_out_of_its_own_service_when_the_two_change_places() -> None:
+def test_dead_server_stays_down_when_same_name_services_swap_places() -> None:
     def by_tcp(namesakes: int) -> VirtualServer:
         return service(server(1, http(2)), group="DNS", namesakes=namesakes)
 

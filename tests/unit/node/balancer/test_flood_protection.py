@@ -1,4 +1,4 @@
-"""What a node tells of its shields."""
+"""Events and log lines of SYN flood protection."""
 
 from __future__ import annotations
 
@@ -24,28 +24,31 @@ def told(effects: list[ShieldChanged | Log]) -> list[str]:
     return [each.text if isinstance(each, Log) else f"{each.service} {each.state} {each.reason}".strip() for each in effects]
 
 
-def test_a_shield_that_goes_up_or_down_is_told_once() -> None:
+def test_syn_challenge_changes_are_reported_once() -> None:
     watch = ShieldWatch()
     assert watch.follow(table(False), 0.0) == []
     assert told(watch.follow(table(True), 5.0)) == [
-        "TCP 192.0.2.1:80 UP 5000 SYNs a second of unknown clients",
-        "shield: up for TCP 192.0.2.1:80: unknown clients prove their address first",
+        "TCP 192.0.2.1:80 UP 5000 SYNs per second from unverified clients",
+        "SYN flood protection: SYN challenge enabled for TCP 192.0.2.1:80",
     ]
     assert watch.follow(table(True), 10.0) == []
-    assert told(watch.follow(table(False), 100.0)) == ["TCP 192.0.2.1:80 DOWN", "shield: down for TCP 192.0.2.1:80"]
+    assert told(watch.follow(table(False), 100.0)) == [
+        "TCP 192.0.2.1:80 DOWN",
+        "SYN flood protection: SYN challenge disabled for TCP 192.0.2.1:80",
+    ]
 
 
 def test_sources_above_their_limits_are_named() -> None:
     watch = ShieldWatch()
     assert told(watch.follow(table(False, offenders=(FAST,)), 0.0)) == [
         "TCP 192.0.2.1:80 LIMITS 198.51.100.7",
-        "shield: refuses sources above the limits of TCP 192.0.2.1:80",
+        "SYN flood protection: rejecting sources that exceed the limits of TCP 192.0.2.1:80",
     ]
     assert told(watch.follow(table(False), 1.0)) == ["TCP 192.0.2.1:80 LIMITS NOBODY"]
-    assert told(watch.follow(table(False), 61.0)) == ["shield: refuses nobody any more for TCP 192.0.2.1:80"]
+    assert told(watch.follow(table(False), 61.0)) == ["SYN flood protection: no longer rejecting sources for TCP 192.0.2.1:80"]
 
 
-def test_the_log_has_a_line_a_minute_at_the_most_and_names_a_few() -> None:
+def test_log_is_limited_to_one_line_per_minute_and_a_few_names() -> None:
     watch = ShieldWatch()
     lines = []
     for second in range(0, int(2 * SAID_EVERY_S), 5):
@@ -56,11 +59,11 @@ def test_the_log_has_a_line_a_minute_at_the_most_and_names_a_few() -> None:
     assert "and 9 others" in lines[1]
 
 
-def test_one_that_is_always_up_is_no_news() -> None:
+def test_syn_challenge_always_on_emits_no_event() -> None:
     assert ShieldWatch().follow(table(True, above=0), 0.0) == []
 
 
-def test_a_service_that_goes_takes_its_shield_down() -> None:
+def test_removed_service_emits_a_down_event() -> None:
     watch = ShieldWatch()
     watch.follow(table(True), 0.0)
     assert told(watch.follow([], 100.0))[0] == "TCP 192.0.2.1:80 DOWN"

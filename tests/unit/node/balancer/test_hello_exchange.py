@@ -1,4 +1,4 @@
-"""Directors that compare their virtual servers: who differs from most is told so, and nobody can make all withdraw."""
+"""Nodes compare their virtual servers: one that differs from the majority withdraws, and no node can make all withdraw."""
 
 import msgspec
 import pytest
@@ -27,7 +27,7 @@ def table(*numbers, weight=1):
 
 
 class Group:
-    """Directors that hear each other; ``files`` say which servers each one's file has."""
+    """Nodes that exchange hellos; ``files`` lists the servers in each node's configuration."""
 
     def __init__(self, *files):
         self.now = 100.0
@@ -60,13 +60,13 @@ class Group:
                 self.log += [effect.text for effect in effects if isinstance(effect, Log)]
 
 
-def test_directors_of_one_file_differ_in_nothing():
+def test_nodes_with_the_same_configuration_do_not_differ():
     group = Group((1, 2), (1, 2), (2, 1))
     group.talk(60)
     assert group.differing == ["", "", ""]
 
 
-def test_discovered_servers_are_no_part_of_the_file():
+def test_discovered_servers_are_excluded_from_the_configuration_digest():
     group = Group((1, 2), (1, 2), (1, 2))
     found = msgspec.structs.replace(server(3), source="dns web.example.com")
     group.directors[0].configure(Configuration(virtual_servers=(service(server(1), server(2), found),), bgp=BGP), group.now)
@@ -74,22 +74,22 @@ def test_discovered_servers_are_no_part_of_the_file():
     assert group.differing == ["", "", ""]
 
 
-def test_the_one_with_another_file_is_told_after_a_while():
+def test_different_configuration_is_reported_after_the_grace_period():
     group = Group((1, 2), (1, 2), (1, 3))
     group.talk(FILE_PATIENCE_S - 1)
     assert group.differing == ["", "", ""]
     group.talk(3)
-    assert group.differing == ["", "", "2 of 3 directors have other virtual servers in their file"]
+    assert group.differing == ["", "", "2 of 3 nodes have different virtual servers in their configuration"]
 
 
 @pytest.mark.parametrize("files", [((1,), (2,)), ((1,), (1,), (2,), (2,)), ((1,), (2,), (3,)), ((1,), (1,), (2,), (3,))])
-def test_without_a_majority_nobody_withdraws(files):
+def test_no_node_withdraws_without_a_majority(files):
     group = Group(*files)
     group.talk(60)
     assert set(group.differing) == {""}
 
 
-def test_a_new_file_that_all_read_one_after_the_other_always_leaves_a_majority():
+def test_rolling_reload_always_leaves_a_majority():
     group = Group(*[(1, 2)] * 5)
     group.talk(5)
     for number in range(5):
@@ -97,10 +97,10 @@ def test_a_new_file_that_all_read_one_after_the_other_always_leaves_a_majority()
         group.talk(60)
         assert sum(not reason for reason in group.differing) >= 3
     assert set(group.differing) == {""}
-    assert "director d0 (10.0.0.1) reads another file now, with other virtual servers" in group.log
+    assert "Peer d0 (10.0.0.1) changed its configuration: its virtual servers differ from this node's" in group.log
 
 
-def test_a_copy_that_judges_does_not_make_others_differ_earlier():
+def test_evaluating_a_copy_does_not_shorten_the_grace_period():
     group = Group((1, 2), (1, 2), (1, 2))
     group.talk(3)
     group.load(2, (1, 3))
@@ -108,19 +108,19 @@ def test_a_copy_that_judges_does_not_make_others_differ_earlier():
     assert group.directors[2].differing(group.now) == ""
 
 
-def test_another_table_counts_after_longer():
+def test_different_table_is_reported_after_a_longer_grace_period():
     group = Group((1, 2), (1, 2), (1, 2))
     group.seen[0] = table(1)
     group.talk(TABLE_PATIENCE_S - 1)
     assert group.differing == ["", "", ""]
     group.talk(3)
-    assert group.differing == ["2 of 3 directors have another table of servers", "", ""]
-    group.seen[0] = table(2, 1, weight=7)  # the order and a weight that grows make no difference
+    assert group.differing == ["2 of 3 nodes have different real servers in their table", "", ""]
+    group.seen[0] = table(2, 1, weight=7)  # the order and the exact weight are ignored
     group.talk(2)
     assert group.differing == ["", "", ""]
 
 
-def test_a_server_without_weight_is_as_good_as_none():
+def test_server_with_weight_0_is_excluded_from_the_table_digest():
     group = Group((1, 2), (1, 2), (1, 2))
     [state], [resting] = table(1, 2), table(3, weight=0)
     group.seen[0] = [msgspec.structs.replace(state, servers=state.servers + resting.servers)]
@@ -128,7 +128,7 @@ def test_a_server_without_weight_is_as_good_as_none():
     assert group.differing == ["", "", ""]
 
 
-def test_it_announces_all_the_same_where_the_file_says_so():
+def test_announce_differing_ignores_a_mismatch():
     group = Group((1, 2), (1, 2), (1, 3))
     stubborn = msgspec.structs.replace(BGP, announce_differing=True)
     group.directors[2].configure(Configuration(virtual_servers=(service(server(9)),), bgp=stubborn), group.now)
@@ -136,7 +136,7 @@ def test_it_announces_all_the_same_where_the_file_says_so():
     assert group.differing[2] == ""
 
 
-def test_who_falls_silent_counts_no_more():
+def test_lost_peer_has_no_vote():
     group = Group((1, 2), (1, 2), (1, 3))
     group.talk(2)
     group.talk(LOST_S + 3, silent=(0,))
@@ -144,8 +144,8 @@ def test_who_falls_silent_counts_no_more():
     assert "10.0.0.1" not in group.directors[1].roster.peers
 
 
-def test_who_announces_nothing_has_no_say():
-    """Two racks without servers must not make the last one withdraw that has some."""
+def test_peer_without_routes_has_no_vote():
+    """Two racks without servers must not make the only rack that has servers withdraw."""
     group = Group((1, 2), (1, 2), (1, 2))
     group.seen[0] = group.seen[1] = table()
     group.silenced = {0, 1}
@@ -153,7 +153,7 @@ def test_who_announces_nothing_has_no_say():
     assert group.differing[2] == ""
 
 
-def test_slow_checks_are_waited_for():
+def test_slow_checks_extend_the_grace_period():
     timing = CheckTiming(delay_loop_s=60.0, retry=1, delay_before_retry_s=1.0, warmup_s=0.0, alpha=False)
     slow = TcpCheck(timing=timing, connect=Endpoint("10.0.0.1", 80), connect_timeout_s=5.0)
     group = Group((1, 2), (1, 2), (1, 2))
@@ -167,7 +167,7 @@ def test_slow_checks_are_waited_for():
     assert group.differing[0]
 
 
-def test_a_recorded_message_does_not_bring_back_who_fell_silent():
+def test_replayed_hello_does_not_revive_a_lost_peer():
     group = Group((1,), (1,))
     group.talk(5)
     heard = group.directors[0].roster.peers["10.0.0.2"].hello
@@ -178,7 +178,7 @@ def test_a_recorded_message_does_not_bring_back_who_fell_silent():
     assert list(group.directors[0].roster.peers) == ["10.0.0.2"]
 
 
-def test_old_messages_do_not_count():
+def test_old_hellos_are_rejected():
     group = Group((1,), (1,))
     group.talk(5)
     heard = group.directors[0].roster.peers["10.0.0.2"].hello
@@ -195,13 +195,13 @@ def test_messages_are_signed():
     assert decode(sent, KEY, *way) == hello
     assert len(sent) < MAX_HELLO
     assert decode(sent, b"another one", *way) == decode(encode(hello, b"", *way), KEY, *way) == "another key"
-    assert decode(sent, KEY, "10.0.0.3", "10.0.0.2") == "another key", "a message of one director is none of another"
+    assert decode(sent, KEY, "10.0.0.3", "10.0.0.2") == "another key", "the signature covers the sender's address"
     for nonsense in (encode(hello, b"", *way)[32:-1], b"\xc1", b"\x91" * 1300):
         assert decode(bytes(32) + nonsense, b"", *way) == "not readable"
     assert decode(bytes(5000), b"", *way) == "too long"
 
 
-def test_a_director_says_hello_by_the_name_that_its_file_gives_it_now():
+def test_hello_uses_the_current_router_id():
     cluster, names = Cluster("host", 50.0), []
     for second, router_id in enumerate(("lb1", "paris", "")):
         cluster.configure(Configuration(global_defs=GlobalDefs(router_id=router_id), bgp=BGP), second)
@@ -209,7 +209,7 @@ def test_a_director_says_hello_by_the_name_that_its_file_gives_it_now():
     assert names == ["lb1", "paris", "host"]
 
 
-def test_a_director_that_a_reload_removes_is_not_missed_until_another_one_brings_it_back():
+def test_peer_removed_by_a_reload_is_not_reported_until_it_is_added_again():
     cluster, told = Cluster("a", 50.0), []
     three = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
     for now, addresses in ((100.0, three), (110.0, three[:1]), (120.0, three)):
@@ -221,8 +221,8 @@ def test_a_director_that_a_reload_removes_is_not_missed_until_another_one_brings
     assert told == [["10.0.0.3"], [], ["10.0.0.2", "10.0.0.3"]]
 
 
-def test_a_director_that_falls_silent_is_told_once_and_so_is_its_return():
-    """One that was never heard is told too: its daemon may not run, or a firewall keeps it out."""
+def test_silent_peer_and_its_return_are_reported_once():
+    """A peer that has never sent a hello is reported too: its daemon may be stopped, or a firewall may block it."""
     cluster, now = Cluster("a", 50.0), 100.0
     cluster.configure(Configuration(global_defs=GlobalDefs(directors=Directors(("10.0.0.1", "10.0.0.2", "10.0.0.3")))), now)
     cluster.roster.await_others(("10.0.0.2", "10.0.0.3"), now)

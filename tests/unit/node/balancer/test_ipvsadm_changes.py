@@ -33,7 +33,7 @@ def seen(states):
     return [(state.traffic.connections, state.servers[0].traffic.bytes_in) for state in states]
 
 
-def test_services_by_hand_are_known_until_they_are_deleted():
+def test_manual_services_are_tracked_until_they_are_deleted():
     hand = ManualChanges()
     hand.note(AddService(ServiceEntry(key=KEY)), "")
     hand.note(AddService(ServiceEntry(key=OTHER)), "service already exists")
@@ -42,7 +42,7 @@ def test_services_by_hand_are_known_until_they_are_deleted():
     assert hand.services == set()
 
 
-def test_counters_begin_at_0_where_they_were_zeroed():
+def test_counters_restart_at_0_after_zeroing():
     hand = ManualChanges()
     hand.zero(table(5, 1000), KEY)
     assert seen(hand.since_zero(table(7, 1500))) == [(2, 500)]
@@ -51,7 +51,7 @@ def test_counters_begin_at_0_where_they_were_zeroed():
     assert seen(hand.since_zero(table(9, 2001, OTHER))) == [(0, 1)]
 
 
-def test_a_server_that_left_counts_from_0_and_never_below():
+def test_removed_server_counts_from_0_and_never_below():
     hand = ManualChanges()
     hand.zero(table(5, 1000), None)
     assert seen(hand.since_zero(table(6, 10))) == [(1, 0)]
@@ -61,7 +61,7 @@ def test_a_server_that_left_counts_from_0_and_never_below():
     assert seen(hand.since_zero(table(6, 10))) == [(6, 10)]
 
 
-def test_time_outs_that_are_no_longer_declared_get_the_defaults_of_ipvs():
+def test_removed_timeouts_revert_to_the_ipvs_defaults():
     assert PlaneTimeouts(0, 60, 0).in_place_of(PlaneTimeouts(7200, 0, 0), PlaneTimeouts(900, 120, 300)) == PlaneTimeouts(
         900, 60, 0
     )

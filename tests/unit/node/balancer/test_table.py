@@ -26,7 +26,7 @@ def observed(*servers, key=KEY, **changes):
     return ServiceState(service=entry(key, **changes), servers=states, refused={"no_destination": 3})
 
 
-def test_nothing_to_nothing_is_nothing():
+def test_empty_tables_need_no_operations():
     assert reconcile([], []) == []
 
 
@@ -34,11 +34,11 @@ def test_equal_tables_give_no_operations_whatever_their_counters():
     assert reconcile([Desired(entry(), (server("A"), server("B", 3)))], [observed(server("A"), server("B", 3))]) == []
 
 
-def test_the_order_of_servers_alone_is_no_difference():
+def test_server_order_is_ignored():
     assert reconcile([Desired(entry(), (server("B"), server("A")))], [observed(server("A"), server("B"))]) == []
 
 
-def test_a_new_service_is_made_before_its_servers_in_the_declared_order():
+def test_new_service_is_added_before_its_servers_in_declared_order():
     assert reconcile([Desired(entry(), (server("B"), server("A")))], []) == [
         AddService(entry()),
         AddServer(KEY, server("B")),
@@ -46,7 +46,7 @@ def test_a_new_service_is_made_before_its_servers_in_the_declared_order():
     ]
 
 
-def test_a_service_that_is_not_wanted_goes_with_its_servers():
+def test_undesired_service_is_deleted_with_its_servers():
     assert reconcile([], [observed(server("A"), server("B"))]) == [DeleteService(KEY)]
 
 
@@ -108,7 +108,7 @@ def test_the_operations_turn_any_table_into_the_desired_one(before, after):
 
 
 @given(SERVICES)
-def test_a_table_made_from_nothing_lists_servers_newest_first(desired):
+def test_new_table_lists_servers_newest_first(desired):
     table = ServiceTable()
     table.apply(reconcile(desired, []))
     for item in desired:

@@ -1,4 +1,4 @@
-"""Files that are no recording, or not the one that was written: a sentence each, and what to do."""
+"""Invalid and modified recording files: each gives an error message and a hint."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def recording() -> bytes:
 
 
 def closed(*lines: bytes) -> bytes:
-    """Lines with the end that fits them, as somebody writes it who knows how."""
+    """Return these lines with a valid end record, as in a deliberately crafted file."""
     content = b"".join(line + b"\n" for line in lines)
     end = {"note": "end", "notes": len(lines), "sha256": hashlib.sha256(content).hexdigest()}
     return content + msgspec.json.encode(end) + b"\n"
@@ -34,33 +34,49 @@ def closed(*lines: bytes) -> bytes:
 
 HEAD, SEGMENT, *_ = recording().splitlines()
 CASES: dict[str, tuple[Callable[[bytes], bytes], str, str]] = {
-    "empty": (lambda _: b"", "it is empty", "relevo record"),
-    "binary": (lambda _: bytes(range(256)) * 9, "it is no recording", "relevo record"),
-    "another JSON": (lambda _: b'{"note":"end","notes":0,"sha256":""}\n[]\n', "it is no recording", "relevo record"),
-    "nested without end": (lambda _: b"[" * 100_000, "it is no recording", "relevo record"),
-    "cut off": (lambda content: content[: len(content) // 2], "its end is missing", "copy it once more"),
-    "cut off between lines": (lambda content: b"".join(content.splitlines(True)[:-1]), "its end is missing", "copy it once more"),
-    "edited": (lambda content: content.replace(b'"at":5.0', b'"at":6.0'), "it is not as it was written", "the file itself"),
-    "a line less": (lambda c: c.replace(SEGMENT + b"\n", b""), "it is not as it was written", "the file itself"),
-    "another format": (lambda c: c.replace(b'"format":1', b'"format":2'), "another format", "1.0"),
-    "an input of no type": (
+    "empty": (lambda _: b"", "the file is empty", "relevo record"),
+    "binary": (lambda _: bytes(range(256)) * 9, "the file is not a Relevo recording", "relevo record"),
+    "other JSON": (
+        lambda _: b'{"note":"end","notes":0,"sha256":""}\n[]\n',
+        "the file is not a Relevo recording",
+        "relevo record",
+    ),
+    "deeply nested": (lambda _: b"[" * 100_000, "the file is not a Relevo recording", "relevo record"),
+    "truncated": (lambda content: content[: len(content) // 2], "the file is truncated", "copy the file again"),
+    "truncated between lines": (
+        lambda content: b"".join(content.splitlines(True)[:-1]),
+        "the file is truncated",
+        "copy the file again",
+    ),
+    "edited": (lambda content: content.replace(b'"at":5.0', b'"at":6.0'), "the file was modified", "unedited original file"),
+    "missing line": (lambda c: c.replace(SEGMENT + b"\n", b""), "the file was modified", "unedited original file"),
+    "other format": (lambda c: c.replace(b'"format":1', b'"format":2'), "unsupported recording format", "1.0"),
+    "unknown input type": (
         lambda _: closed(HEAD, SEGMENT, b'{"note":"input","number":1,"kind":"Popen"}'),
-        "segment 1 of the director is unreadable",
+        "cannot decode segment 1 of process 'director'",
         "",
     ),
-    "an input of another type": (
+    "wrong field type": (
         lambda _: closed(HEAD, SEGMENT, b'{"note":"input","number":1,"kind":"PlaneReady","fields":{"ready":"ls"}}'),
-        "segment 1 of the director is unreadable",
+        "cannot decode segment 1 of process 'director'",
         "",
     ),
-    "a number of nothing": (lambda _: closed(HEAD, SEGMENT, b'{"note":"called","at":1.0,"inputs":[7]}'), "is unreadable", ""),
-    "a note before any segment": (lambda _: closed(HEAD, b'{"note":"called","at":1.0}'), "line 2 is no note", ""),
-    "something else": (lambda _: closed(HEAD, SEGMENT, b'{"note":"run","command":"ls"}'), "line 3 is no note", ""),
+    "dangling reference": (
+        lambda _: closed(HEAD, SEGMENT, b'{"note":"called","at":1.0,"inputs":[7]}'),
+        "cannot decode segment",
+        "",
+    ),
+    "record before any segment": (lambda _: closed(HEAD, b'{"note":"called","at":1.0}'), "line 2 is not a valid record", ""),
+    "unknown record type": (
+        lambda _: closed(HEAD, SEGMENT, b'{"note":"run","command":"ls"}'),
+        "line 3 is not a valid record",
+        "",
+    ),
 }
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_what_cannot_be_replayed_is_said_with_what_to_do(case: str) -> None:
+def test_invalid_recording_gives_an_error_and_a_hint(case: str) -> None:
     damage, reason, hint = CASES[case]
     with pytest.raises(RecordingError) as refused:
         read(damage(recording()))
@@ -68,6 +84,6 @@ def test_what_cannot_be_replayed_is_said_with_what_to_do(case: str) -> None:
     assert hint in refused.value.hint
 
 
-def test_a_recording_is_read_as_it_was_written() -> None:
+def test_recording_round_trips() -> None:
     assert replay(read(recording())).difference is None
     assert b'"since":"2025-10-09T08:53:20+00:00"' in HEAD

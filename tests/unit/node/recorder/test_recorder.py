@@ -1,4 +1,4 @@
-"""What a recorder keeps of extraordinary times: floods, faults that end the process, rehearsals, nodes of any size."""
+"""The recorder in exceptional situations: floods, crashes, dry runs and very large nodes."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ INSTANCE = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addres
 
 
 class Recorded:
-    """A director that has its socket, and its recording."""
+    """A VRRP engine with an open socket, and its recording."""
 
     def __init__(self, configuration: Configuration) -> None:
         self.memory = bytearray(SIZE)
@@ -70,7 +70,7 @@ def packet(priority: int, vrid: int = 51) -> PacketReceived:
     return PacketReceived(frozenset({"V"}), payload, Envelope("10.0.0.2", "224.0.0.18", 255))
 
 
-def test_a_flood_is_counted_and_the_recording_says_where() -> None:
+def test_flood_is_recorded_as_a_gap_with_a_count() -> None:
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
     recorded.node.receive(packet(150), 1.0)
     for number in range(60_000):
@@ -83,13 +83,13 @@ def test_a_flood_is_counted_and_the_recording_says_where() -> None:
     outcome = replay(recorded.segments())
     (flood,) = (moment.what for moment in outcome.moments if isinstance(moment.what, Gap))
     assert 50_000 < flood.inputs < 60_010
-    assert PAUSE_S <= flood.until - flood.since <= 2 * PAUSE_S + 1.0, "after the flood it looks once more"
+    assert PAUSE_S <= flood.until - flood.since <= 2 * PAUSE_S + 1.0, "recording resumes at the first check after the flood"
     *_, master = (moment.what for moment in outcome.moments if isinstance(moment.what, InstanceChanged))
-    assert str(master.reason).startswith("master 10.0.0.2 was silent for ")
+    assert str(master.reason).startswith("master 10.0.0.2 timed out after ")
     assert outcome.difference is None
 
 
-def test_the_input_that_ends_the_process_is_there_and_ends_the_replay(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crashing_input_is_recorded_and_crashes_the_replay(monkeypatch: pytest.MonkeyPatch) -> None:
     present = Director.receive_all
 
     def receive_all(self: Director, inputs: object, now: float) -> object:
@@ -107,8 +107,8 @@ def test_the_input_that_ends_the_process_is_there_and_ends_the_replay(monkeypatc
     assert outcome.difference is None
 
 
-def test_a_rehearsal_is_not_recorded_and_takes_no_number_of_the_node() -> None:
-    """A BFD session draws its discriminator: one that the neighbour has not heard of would be refused."""
+def test_dry_run_is_not_recorded_and_consumes_no_random_numbers() -> None:
+    """A BFD session draws a random discriminator: a replay with a different one would reject the recorded packets."""
     session = BfdSession(name="B", neighbour="10.0.0.2")
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
     with_session = Configure(Configuration(vrrp_instances=(INSTANCE,), bfd_sessions=(session,)), WORLD)
@@ -123,7 +123,7 @@ def test_a_rehearsal_is_not_recorded_and_takes_no_number_of_the_node() -> None:
     assert outcome.moments[-1].what == SessionChanged("B", up=True)
 
 
-def test_a_session_stays_up_where_a_replay_begins_later() -> None:
+def test_bfd_session_stays_up_when_a_replay_starts_later() -> None:
     session = BfdSession(name="B", neighbour="10.0.0.2")
     recorded = Recorded(Configuration(bfd_sessions=(session,)))
     (machine,) = recorded.node.director.sessions.machines.values()
@@ -144,16 +144,16 @@ def test_a_session_stays_up_where_a_replay_begins_later() -> None:
     assert [moment.what for moment in outcome.moments] == [SessionChanged("B", up=False)]
 
 
-def test_a_node_that_has_no_room_says_so_and_keeps_what_it_decides() -> None:
-    noise = random.Random(1).randbytes(SIZE).hex()  # which nothing makes shorter than it was
+def test_oversized_snapshot_is_reported_and_decisions_are_still_recorded() -> None:
+    noise = random.Random(1).randbytes(SIZE).hex()  # incompressible
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,), global_defs=GlobalDefs(router_id=noise)))
     missing, started = (moment.what for moment in replay(recorded.segments()).moments)
     assert isinstance(missing, Gap)
-    assert missing.reason.startswith("the state of the node alone takes ")
+    assert missing.reason.startswith("the node's state is too large (")
     assert isinstance(started, InstanceChanged)
 
 
-def test_a_fault_of_the_recorder_ends_no_master(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recorder_error_does_not_crash_the_master(monkeypatch: pytest.MonkeyPatch) -> None:
     recorded = Recorded(Configuration(vrrp_instances=(INSTANCE,)))
     recorded.node.receive(Observation(TrackerKind.FILE, 1, "half a surrogate \udc80"), 1.0)
     monkeypatch.setattr("relevo.node.recorder.vrrp.snapshot", lambda *_: 1 // 0)
@@ -169,8 +169,8 @@ def test_a_fault_of_the_recorder_ends_no_master(monkeypatch: pytest.MonkeyPatch)
     assert {change.state for change in happened if isinstance(change, InstanceChanged)} == {"BACKUP", "MASTER"}
 
 
-def test_a_director_that_falls_silent_is_told_again() -> None:
-    """Each of its messages has another number, which is not noted: a replay counts by itself."""
+def test_silent_peer_is_reproduced_by_a_replay() -> None:
+    """Each hello has a new number, which is not recorded: the replay generates the numbers itself."""
     memory = bytearray(SIZE)
     node = BalancerRecorder(BalancerStart(name="lb1", started_at=1.0), memory, draw=lambda: 0.5, utc=lambda: 1000.0)
     node.receive(UseConfiguration(Configuration(global_defs=GlobalDefs(directors=Directors(("10.0.0.1", "10.0.0.2"))))), 0.0)
@@ -192,7 +192,7 @@ def started_balancer(configuration: Configuration, utc=lambda: 1000.0) -> tuple[
     return node, memory
 
 
-def test_frequent_configurations_do_not_grow_a_segment_until_it_loses_its_beginning() -> None:
+def test_frequent_reconfigurations_do_not_evict_the_start_of_a_segment() -> None:
     """Each change of discovered servers is a new configuration."""
     node, memory = started_balancer(Configuration())
     noise = random.Random(1)
@@ -217,14 +217,14 @@ def test_decisions_in_a_gap_keep_their_own_times() -> None:
     assert times == [(1000.0, "gap"), (1001.0, "BACKUP"), (1010.0, "MASTER"), (1050.0, "BACKUP")]
 
 
-def test_a_socket_that_had_nothing_to_read_is_no_call_of_the_timers() -> None:
+def test_empty_input_batch_is_not_recorded_as_a_timer_call() -> None:
     recorded = Recorded(Configuration(bfd_sessions=(BfdSession(name="B", neighbour="10.0.0.2"),)))
     recorded.node.receive_all([], 10.0)
     recorded.node.expire(10.0)
     assert recordings.decisions(recorded.segments(), SessionChanged) == [SessionChanged("B", up=False)]
 
 
-def test_routes_stay_withdrawn_where_a_replay_begins_after_a_hand_over() -> None:
+def test_routes_stay_withdrawn_when_a_replay_starts_after_a_drain() -> None:
     node, memory = started_balancer(Configuration(bgp=Bgp(announcements=(Announcement(BgpRoute("10.0.0.100/32"), ()),))))
     node.receive(Leave(), 1.0)
     for second in range(2, 30):
@@ -237,7 +237,7 @@ def test_routes_stay_withdrawn_where_a_replay_begins_after_a_hand_over() -> None
     assert change.route is not None
 
 
-def test_a_route_that_has_flapped_before_a_replay_begins_waits_there_too() -> None:
+def test_flap_damping_is_restored_from_the_snapshot() -> None:
     node, memory = started_balancer(Configuration(bgp=Bgp(announcements=(Announcement(BgpRoute("10.0.0.100/32"), ()),))))
 
     def flap(at: float) -> None:
@@ -253,7 +253,7 @@ def test_a_route_that_has_flapped_before_a_replay_begins_waits_there_too() -> No
     assert last.why == Withheld.FLAPPING
 
 
-def test_a_slow_start_that_runs_where_a_replay_begins_is_no_difference() -> None:
+def test_slow_start_in_the_snapshot_causes_no_replay_difference() -> None:
     server = "real_server 10.0.0.1 80 {\n weight 20\n slow_start 300\n TCP_CHECK {\n }\n }"
     text = f"virtual_server 192.0.2.1 80 {{\n protocol TCP\n alpha\n {server}\n }}"
     host = ServiceHost(lambda check: True)

@@ -1,4 +1,4 @@
-"""A recording has no secrets, and its replay accepts and refuses the adverts that the node accepted and refused."""
+"""A recording contains no secrets, and its replay accepts and rejects the same adverts as the node did."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from relevo.sim.lan import Simulation
 
 PASSWORD, OTHER, WEBHOOK, TLS = "kT9#xQ2m", "vB7!zR4w", "https://hooks.example/T0/sesame", "openSesame"
 SIGNATURE = 12
-"""Bytes at the end of an authentication header, and of a signed advert, that only the key can make."""
+"""Length of the keyed digest at the end of an authentication header or a signed advert."""
 KEY, OTHER_KEY = b"\x9d\xe1" * 16, b"\x7c\x0b" * 16
 
 
@@ -59,7 +59,7 @@ def configuration(priority: int, changes: dict[str, object], subnet: str) -> Con
 
 
 def pair(ours: dict[str, object], theirs: dict[str, object], subnet: str = "10.0.0.") -> Host:
-    """Run two directors until the one of higher priority dies; return the other, which says whose adverts it has missed."""
+    """Run two nodes until the one with the higher priority crashes; return the other, whose events name the lost master."""
     simulation = Simulation()
     hosts = []
     for number, (priority, changes) in enumerate(((100, ours), (150, theirs)), 1):
@@ -76,14 +76,14 @@ def pair(ours: dict[str, object], theirs: dict[str, object], subnet: str = "10.0
 
 
 def packets(host: Host) -> list[PacketReceived]:
-    """What it heard, with the secrets, as the worker has it in memory."""
+    """Return the received packets, with their secrets, as stored in the worker's memory."""
     (segment,) = segments(host.recording)
     heard = [given for call in calls(unpacked(segment.notes)) for given in call.inputs]
     return [given for given in heard if isinstance(given, PacketReceived)]
 
 
 def spellings(secret: bytes) -> Iterator[bytes]:
-    """A secret as it may stand in a text: as it is, in hexadecimal digits, and in base64 at each of its three places."""
+    """Yield the possible encodings of a secret: raw, hexadecimal, and base64 at each of its three alignments."""
     yield secret
     yield secret.hex().encode()
     yield secret.hex().upper().encode()
@@ -101,24 +101,24 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize("agrees", [True, False], ids=["the same", "another"])
+@pytest.mark.parametrize("agrees", [True, False], ids=["same-secret", "different-secret"])
 @pytest.mark.parametrize("case", CASES)
-def test_a_replay_without_secrets_accepts_and_refuses_the_same_adverts(case: str, agrees: bool) -> None:
+def test_redacted_replay_accepts_and_rejects_the_same_adverts(case: str, agrees: bool) -> None:
     made, secret, other, subnet = CASES[case]
     host = pair(made(secret), made(secret if agrees else other), subnet)
     masters = [str(event.reason) for event in host.events if isinstance(event, InstanceChanged) and event.state == "MASTER"]
-    assert masters[0].startswith("master " if agrees else "no advert received")
+    assert masters[0].startswith("master " if agrees else "elected after ")
     content = written({"director": host.recording}, "0.2", "lb1", 10.0)
     outcome = replay(read(content))
     assert outcome.difference is None
     assert [moment.what for moment in outcome.moments] == [event for event in host.events if isinstance(event, InstanceChanged)]
     secrets = [known if isinstance(known, bytes) else known.encode() for known in (secret, other, WEBHOOK, TLS)]
-    if made is not plain:  # from what a short password has signed, it could be found by trying
+    if made is not plain:  # a signature would allow a short password to be found by brute force
         secrets += [(packet.envelope.headers or packet.payload)[-SIGNATURE:] for packet in packets(host) if packet.envelope]
     assert not [spelling for known in secrets for spelling in spellings(known) if spelling in content]
 
 
-def test_the_secret_of_a_reload_and_of_packets_that_are_no_adverts_stays_too() -> None:
+def test_secrets_in_reloads_and_malformed_packets_are_redacted() -> None:
     host = pair(plain(PASSWORD), plain(PASSWORD))
     assert host.director is not None
     packet = packets(host)[0]

@@ -1,4 +1,4 @@
-"""The memory of a recorder: what is given up when it is full, and who can read it when."""
+"""The recorder's ring buffer: eviction when it is full, and concurrent reading."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ NOTE = b"n" * 100
 
 
 def fill(tape: Tape, number: int, *, decides: bool = False) -> None:
-    """Write a whole segment, whose notes have its number."""
+    """Write a whole segment whose records contain its number."""
     tape.begin(b"state")
     while not tape.is_long:
         tape.write(bytes((number,)) * 100)
@@ -22,16 +22,16 @@ def kept(memory: bytearray) -> list[int]:
     return [segment.number for segment in segments(memory)]
 
 
-def test_quiet_times_are_given_up_before_those_in_which_something_was_decided() -> None:
+def test_segments_without_decisions_are_evicted_first() -> None:
     memory = bytearray(SIZE)
     tape = Tape(memory)
     for number in range(1, 100):
         fill(tape, number, decides=number in (3, 50))
     assert kept(memory)[:2] == [3, 50]
-    assert kept(memory)[-2:] == [98, 99], "the last ones stay in any case"
+    assert kept(memory)[-2:] == [98, 99], "the newest segments are always kept"
 
 
-def test_of_eventful_times_the_oldest_are_given_up() -> None:
+def test_oldest_segment_is_evicted_if_all_have_decisions() -> None:
     memory = bytearray(SIZE)
     tape = Tape(memory)
     for number in range(1, 60):
@@ -41,7 +41,7 @@ def test_of_eventful_times_the_oldest_are_given_up() -> None:
     assert len(numbers) >= PAGES // (SEGMENT + 1) - 1
 
 
-def test_notes_go_on_over_pages_that_lie_anywhere() -> None:
+def test_records_span_non_contiguous_pages() -> None:
     memory = bytearray(SIZE)
     tape = Tape(memory)
     for number in range(1, 30):
@@ -51,21 +51,21 @@ def test_notes_go_on_over_pages_that_lie_anywhere() -> None:
         assert segment.notes.startswith(b"state")
 
 
-def test_a_successor_writes_behind_a_process_that_has_died() -> None:
+def test_restarted_writer_appends_to_the_segments_of_a_crashed_one() -> None:
     memory = bytearray(SIZE)
     Tape(memory).begin(b"former")
     Tape(memory).begin(b"latter")
     assert [segment.notes for segment in segments(memory)] == [b"former", b"latter"]
 
 
-def test_nothing_is_written_beside_the_memory_whatever_comes() -> None:
+def test_oversized_writes_stay_within_the_buffer() -> None:
     memory = bytearray(SIZE)
     tape = Tape(memory)
     tape.begin(b"state")
     for _ in range(3 * SIZE // len(NOTE)):
         tape.write(NOTE)
-    tape.write(b"x" * 2 * SIZE)  # a single note that is larger than everything
-    assert kept(memory) == [], "what has no beginning is not read"
+    tape.write(b"x" * 2 * SIZE)  # a single record that is larger than the buffer
+    assert kept(memory) == [], "a segment without its first page is skipped"
     tape.begin(b"again")
     assert [segment.notes for segment in segments(memory)] == [b"again"]
 

@@ -1,4 +1,4 @@
-"""Two masters say so as long as they are two, and a takeover is no split."""
+"""Split brain is reported for as long as it lasts, and a takeover is not reported as split brain."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def kinds(cluster):
 
 
 def stranger(cluster, address):
-    """Return a host that runs no director, has this address, and announces it once."""
+    """Return a host that does not run Relevo, has this address, and announces it once."""
     host = Host("printer", cluster.simulation)
     host.kernel.add(SetAddress(host.kernel.add_link("eth0").index, address, 24))
     host.attach("eth0", "lan")
@@ -32,7 +32,7 @@ def stranger(cluster, address):
 @pytest.mark.parametrize(
     "changes", [{}, {"version": 3, "addresses": (VirtualAddress(address="2001:db8::99", prefix_length=64),)}]
 )
-def test_two_masters_that_hear_no_adverts_both_say_so_for_an_hour_and_not_after_it(changes):
+def test_split_brain_without_adverts_is_reported_by_both_nodes_until_it_ends(changes):
     cluster = pair(**changes)
     cluster.lan.deaf.add("n1")
     for time in (18.0, 700.0, 1300.0):  # by then one announces once in ten minutes, and the other never
@@ -43,7 +43,7 @@ def test_two_masters_that_hear_no_adverts_both_say_so_for_an_hour_and_not_after_
 
 
 @pytest.mark.parametrize("end", ["stop", "crash"])
-def test_takeovers_are_no_split(end):
+def test_takeover_is_not_reported_as_split_brain(end):
     cluster = pair()
     cluster.at(11.0, 0, end)
     cluster.at(20.0, 0, "start")
@@ -51,22 +51,22 @@ def test_takeovers_are_no_split(end):
     assert [line.text for host in cluster.hosts for line in host.log if "two masters" in line.text] == []
 
 
-def test_a_printer_with_the_virtual_address_is_named_as_long_as_it_has_it():
+def test_host_using_the_vip_is_reported_while_it_has_it():
     cluster = pair()
     printer = stranger(cluster, VIP.address)
     (condition,) = cluster.run(100.0).hosts[0].conditions()
-    assert str(condition) == f"VI_1 may have two masters: 70:72:69:6e:74:65 uses {VIP.address} too"
+    assert str(condition) == f"VI_1 may have two masters (split brain): 70:72:69:6e:74:65 is also using {VIP.address}"
     printer.kernel.addresses.clear()
     assert kinds(cluster.run(106.0)) == [[], []]
 
 
-def test_a_clone_with_the_own_address_is_named():
+def test_clone_with_the_node_address_is_reported():
     cluster = pair()
     stranger(cluster, "10.0.0.2")
     assert kinds(cluster.run(60.0)) == [[], [Kind.ADDRESS_TAKEN]]
 
 
-def test_a_host_that_used_the_address_once_is_no_rival():
+def test_single_use_of_the_vip_is_not_a_conflict():
     cluster = pair()
     stranger(cluster, VIP.address).kernel.addresses.clear()
     assert kinds(cluster.run(13.0)) == [[], []]

@@ -1,4 +1,4 @@
-"""What a director warns of, and how often."""
+"""Rate limits for the warnings of the VRRP engine."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relevo.node.vrrp.inputs import World
 from relevo.node.vrrp.tracker_values import Sources
 
 
-def test_packets_that_are_odd_in_ever_new_ways_fill_neither_memory_nor_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_warning_keys_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(context, "MAX_WARNED", 2)
     node, lines = Situation(World(), Sources({}), ()), []
     for source in ("a", "b", "c", "a"):

@@ -1,4 +1,4 @@
-"""What a director does about its network: each fault that real files and real machines showed, as a dialogue.
+"""How the VRRP engine manages its network: one scenario for each fault seen with real configurations and hosts.
 
 One host on a simulated LAN; its own addresses are 10.0.0.1 (eth0) and 10.0.1.1 (eth1).
 """
@@ -124,7 +124,7 @@ OWN = {("eth0", "10.0.0.1"), ("eth1", "10.0.1.1")}
 # -- own addresses ----------------------------------------------------------------------------------------------------
 
 
-def test_a_master_that_loses_its_own_address_is_at_fault_and_recovers_with_it():
+def test_master_enters_fault_without_its_own_address_and_recovers():
     host = started()
     host.kernel.flush("eth0")
     host.observe()
@@ -140,7 +140,7 @@ def test_a_master_that_loses_its_own_address_is_at_fault_and_recovers_with_it():
     assert addresses(host) == OWN
 
 
-def test_an_address_for_the_link_alone_is_the_last_choice_and_changes_nothing():
+def test_link_scope_address_is_the_last_choice_of_source():
     """Programs such as avahi add and remove them, and the kernel may list them first."""
     host = made()
     host.kernel.flush("eth0")
@@ -150,7 +150,7 @@ def test_an_address_for_the_link_alone_is_the_last_choice_and_changes_nothing():
     assert machine(host).own_address == "10.0.0.1"
 
 
-def test_a_left_over_address_that_has_become_primary_goes_without_the_own_one():
+def test_leftover_primary_vip_is_removed_without_the_own_address():
     host = made()
     host.kernel.flush("eth0")
     host.kernel.add(SetAddress(1, "10.0.0.9", 24))
@@ -167,7 +167,7 @@ def test_a_backup_whose_source_address_goes_away_does_not_become_a_second_master
     host.kernel.remove(SetAddress(1, "10.0.0.1", 24))
     host.observe()
     wait(host, 10.0)
-    assert str(machine(host).reason) == "the source address 10.0.0.1 is not on this machine"
+    assert str(machine(host).reason) == "the source address 10.0.0.1 is not on this host"
     assert ("eth0", "10.0.0.9") not in addresses(host)
 
 
@@ -191,10 +191,10 @@ def test_an_owner_s_own_address_is_never_removed(length, broadcast):
     assert addresses(host) == OWN
 
 
-def test_another_host_with_an_ipv6_address_of_a_master_is_named():
+def test_ipv6_address_conflict_is_logged():
     host = started(instance(addresses=(VIP, VirtualAddress(address="fd00::9", prefix_length=64))))
     host.hear("eth0", "b", "fd00::9")
-    assert "(V) 62:00:00:00:00:00 uses fd00::9 too" in texts(host)
+    assert "(V) host 62:00:00:00:00:00 also uses VIP fd00::9" in texts(host)
 
 
 def test_an_address_is_set_with_its_options():
@@ -204,15 +204,15 @@ def test_an_address_is_set_with_its_options():
     assert flags == rtnetlink.DEPRECATED | rtnetlink.HOME | rtnetlink.NO_PREFIX_ROUTE
 
 
-@pytest.mark.parametrize(("interface", "own", "said"), [("eth0", False, True), ("eth1", False, False), ("eth0", True, False)])
-def test_who_uses_a_virtual_address_is_another_host_on_its_interface(interface, own, said):
+@pytest.mark.parametrize(("interface", "own", "logged"), [("eth0", False, True), ("eth1", False, False), ("eth0", True, False)])
+def test_address_conflict_needs_another_host_on_the_vip_interface(interface, own, logged):
     host = started(settle=30.0)
     sender = host.kernel.links["eth0"].hardware_address if own else b"\2bcdef"
     host._give(AddressClaimed("10.0.0.9", interface, sender))
-    assert any("uses 10.0.0.9 too" in line for line in texts(host)) is said
+    assert any("also uses VIP 10.0.0.9" in line for line in texts(host)) is logged
 
 
-def test_with_adverts_in_udp_nobody_is_heard_who_uses_the_addresses():
+def test_udp_transport_does_not_watch_for_address_conflicts():
     transport = VrrpTransport(udp_port=1985)
     assert started()._watched == {"10.0.0.1", "10.0.0.9"}
     assert not started(instance(source_address="10.0.0.1", unicast_peers=(PEER,), transport=transport))._watched
@@ -236,14 +236,14 @@ def with_session(**changes):
     return host
 
 
-def test_an_instance_waits_for_its_session_and_falls_with_it():
+def test_instance_waits_for_its_bfd_session_and_fails_with_it():
     host = with_session()
-    assert str(machine(host).reason) == "waits for the first result of bfd_instance B"
+    assert str(machine(host).reason) == "waiting for the first result of bfd_instance B"
     for state in (SessionState.DOWN, SessionState.INIT):
         bfd_packet(host, state)
     assert machine(host).state is State.BACKUP
     wait(host, 0.01)
-    assert machine(host).state is State.BACKUP, "and does not fall at once"
+    assert machine(host).state is State.BACKUP, "the instance does not fail immediately"
     bfd_packet(host, SessionState.DOWN)
     assert (machine(host).state, str(machine(host).reason)) == (State.FAULT, "bfd_instance B is down")
     assert [event.up for event in host.sessions] == [True, False]
@@ -257,7 +257,7 @@ def test_a_session_that_never_comes_up_is_a_fault_after_three_seconds():
     assert machine(host).state is State.FAULT
 
 
-def test_packets_from_elsewhere_change_nothing_and_are_counted():
+def test_invalid_bfd_packets_are_ignored_and_counted():
     host = with_session()
     bfd_packet(host, SessionState.DOWN, source="10.0.0.4")
     bfd_packet(host, SessionState.DOWN, ttl=254)
@@ -286,7 +286,7 @@ ROUTE = Route(destination="10.7.0.0/16", source="10.0.0.9", next_hops=(NextHop(g
 RULE = Rule(priority=1000, source="10.0.0.9/32", table=7)
 
 
-def test_routes_and_rules_follow_the_addresses_and_go_before_them():
+def test_routes_and_rules_are_removed_before_addresses():
     host = started(instance(routes=(ROUTE,), rules=(RULE,)), settle=1.0)
     assert host.kernel.entries == []
     wait(host, 4.0)
@@ -296,10 +296,10 @@ def test_routes_and_rules_follow_the_addresses_and_go_before_them():
     effects = host.director.receive(given, host.simulation.now)
     changes = [effect for effect in effects if isinstance(effect, RemoveRoute | RemoveAddress)]
     assert [type(change) for change in changes] == [RemoveRoute, RemoveRoute, RemoveAddress]
-    assert changes[0].entry == RULE, "a rule goes before the table that it uses"
+    assert changes[0].entry == RULE, "a rule is removed before the table that it uses"
 
 
-def test_a_route_that_goes_with_its_interface_or_by_another_program_is_put_back():
+def test_route_removed_externally_is_restored():
     route = Route(destination="10.7.0.0/16", next_hops=(NextHop(gateway="10.0.1.254", device="eth1"),))
     host = started(instance(routes=(route,)))
     assert host.kernel.entries == [route]
@@ -314,11 +314,11 @@ def test_a_route_that_goes_with_its_interface_or_by_another_program_is_put_back(
     assert host.kernel.entries == [route]
 
 
-def test_a_refused_route_is_said_once_and_tried_again():
+def test_rejected_route_is_logged_once_and_retried():
     host = started(instance(routes=(ROUTE,)), settle=1.0)
     host.kernel.add_route = lambda entry: "Invalid argument"
     wait(host, 20.0)
-    assert sum(line.endswith("is refused by the kernel: Invalid argument") for line in texts(host)) == 1
+    assert sum(line.endswith("was rejected by the kernel: Invalid argument") for line in texts(host)) == 1
     del host.kernel.add_route
     wait(host, 6.0)
     assert host.kernel.entries == [ROUTE]
@@ -334,7 +334,7 @@ def test_a_changed_route_is_replaced_and_static_ones_stay_until_the_stop():
     host.reload(Configuration(vrrp_instances=(instance(routes=(changed,)),), static=static))
     assert host.kernel.entries == [RULE, changed]
     host.stop()
-    assert RULE in host.kernel.entries, "while a successor is awaited, everything stays"
+    assert RULE in host.kernel.entries, "everything stays until a new master takes over"
     wait(host, 2.0)
     assert (host.kernel.entries, addresses(host)) == ([], OWN)
 
@@ -347,7 +347,7 @@ def test_only_addresses_on_other_interfaces_are_announced_for_their_switches():
     assert {(link, address) for _, link, address in host.announced} == {("eth1", "10.0.1.9")}
 
 
-def test_adverts_between_old_releases_have_the_checksum_of_the_group():
+def test_old_unicast_checksum_works_between_two_nodes():
     pair = Simulation()
     hosts = []
     for number, priority in ((1, 150), (2, 100)):
@@ -363,7 +363,7 @@ def test_adverts_between_old_releases_have_the_checksum_of_the_group():
     assert machine(hosts[1]).counters.refused == {}
 
 
-def test_a_link_that_is_back_within_its_delay_was_never_away():
+def test_link_flap_within_the_delay_is_ignored():
     host = made()
     delays = (LinkDelay("eth0", 1.0, 0.5),)
     host.start(msgspec.structs.replace(file(instance(priority=255, starts_as_master=True)), link_delays=delays))
@@ -386,7 +386,7 @@ def test_a_link_that_is_back_within_its_delay_was_never_away():
         assert host.director.routers["V"].spec == spec
 
 
-def test_a_delay_runs_from_the_first_sight_of_a_change_and_then_all_of_it_counts():
+def test_link_delay_starts_at_the_first_observation():
     delays = LinkDelays()
     delays.configure([LinkDelay("eth0", 1.0, 0.5)])
     before, after = (World({"eth0": Link("eth0", 1, up=up, raised=up)}) for up in (True, False))
@@ -397,7 +397,7 @@ def test_a_delay_runs_from_the_first_sight_of_a_change_and_then_all_of_it_counts
     assert delays.deadline is None
 
 
-def test_without_delays_in_the_file_what_was_put_off_counts_at_once():
+def test_removing_link_delays_applies_pending_changes_immediately():
     delays = LinkDelays()
     delays.configure([LinkDelay("eth0", 1.0, 0.5)])
     before, after = (World({"eth0": Link("eth0", 1, up=up)}) for up in (True, False))
@@ -431,7 +431,7 @@ def macvlan(host):
     return host.kernel.links.get("vrrp.51")
 
 
-def test_a_reload_removes_the_macvlan_that_its_file_no_longer_has():
+def test_reload_removes_a_macvlan_that_is_no_longer_configured():
     host = started(instance(**ON_MACVLAN, priority=255))
     renamed = {**ON_MACVLAN, "virtual_links": (msgspec.structs.replace(MACVLAN, name="vmac"),), "advert_link": "vmac"}
     renamed["addresses"] = (VirtualAddress(address="10.0.0.9", device="vmac"),)
@@ -446,7 +446,7 @@ def test_a_reload_removes_the_macvlan_that_its_file_no_longer_has():
 
 def test_a_macvlan_that_cannot_be_set_up_keeps_its_instance_in_fault_until_it_can():
     host = started(instance(**ON_MACVLAN, priority=150), settle=0.5)
-    taken = msgspec.structs.replace(MACVLAN, name="others")  # another program has the hardware address
+    taken = msgspec.structs.replace(MACVLAN, name="others")  # another program uses the MAC address
     host.kernel.make(taken, host.kernel.links["eth0"].index)
     host.kernel.raise_link("others", up=True)
     wait(host, 60.0)
@@ -469,10 +469,10 @@ def test_an_address_that_a_reload_adds_is_announced_long_after_the_takeover():
     assert {address for _, _, address in host.announced} == {"10.0.0.8"}
 
 
-def test_a_macvlan_lives_as_long_as_its_instance_and_is_up_while_that_is_master():
+def test_macvlan_exists_with_its_instance_and_is_up_only_in_master_state():
     host = started(instance(**ON_MACVLAN), settle=1.0)
     assert machine(host).state is State.BACKUP
-    assert not macvlan(host).raised, "a backup shows nobody the virtual hardware address"
+    assert not macvlan(host).raised, "a backup must not expose the virtual MAC address"
     wait(host, 4.0)
     assert machine(host).state is State.MASTER
     assert macvlan(host).up
@@ -485,20 +485,20 @@ def test_a_macvlan_lives_as_long_as_its_instance_and_is_up_while_that_is_master(
     assert macvlan(host) is None
 
 
-def test_a_macvlan_is_down_before_its_addresses_go():
+def test_macvlan_is_down_before_its_addresses_are_removed():
     host, raised = started(instance(**ON_MACVLAN)), []
     host.listener = lambda effect: raised.extend([macvlan(host).raised] * isinstance(effect, RemoveAddress))
     receive_advert(host, 200)
     assert raised == [False]
 
 
-def test_a_macvlan_that_cannot_be_made_is_a_fault_until_it_can():
+def test_macvlan_creation_failure_is_a_fault_until_it_succeeds():
     host = started(instance(**ON_MACVLAN), settle=1.0)
     host.kernel.remove_link("vrrp.51")
     host.kernel.make = lambda link, base: "Operation not supported"
     host.observe()
     assert str(machine(host).reason) == "Operation not supported"
-    assert sum("Operation not supported" in text for text in texts(host)) == 2, "the refusal, and the fault"
+    assert sum("Operation not supported" in text for text in texts(host)) == 2, "one line for the kernel error, one for the fault"
     del host.kernel.make
     wait(host, 10.0)
     assert machine(host).state is State.MASTER
@@ -507,11 +507,11 @@ def test_a_macvlan_that_cannot_be_made_is_a_fault_until_it_can():
 def test_an_interface_that_has_the_name_of_a_macvlan_is_left_alone():
     host = made("eth0", "vrrp.51")
     host.start(file(instance(**ON_MACVLAN)))
-    assert str(machine(host).reason) == "interface vrrp.51 is there already, and is no macvlan of ours"
+    assert str(machine(host).reason) == "interface vrrp.51 already exists and is not a macvlan created by Relevo"
     assert macvlan(host).kind == ""
 
 
-def test_a_macvlan_goes_when_its_interface_has_another_name():
+def test_macvlan_is_removed_when_its_base_is_renamed():
     host = started(instance(**ON_MACVLAN))
     host.kernel.rename("eth0", "wan")
     host.observe()
@@ -527,7 +527,7 @@ def test_a_macvlan_goes_when_its_interface_has_another_name():
         (lambda kernel: kernel.rename("eth1", "wan"), "interface eth1 does not exist"),
     ],
 )
-def test_the_interface_of_an_address_matters_like_that_of_the_adverts(what, cause):
+def test_interface_of_a_vip_is_tracked(what, cause):
     host = started(instance(addresses=(VirtualAddress(address="10.0.1.9", device="eth1"),)))
     assert ("eth1", "10.0.1.9") in addresses(host)
     what(host.kernel)
@@ -550,14 +550,14 @@ def test_the_interface_of_an_untracked_address_may_be_down_or_come_later():
     assert ("eth1", "10.0.1.9") in addresses(host)
 
 
-def test_the_interface_of_an_excluded_address_matters_too():
+def test_interface_of_an_excluded_address_is_tracked():
     host = started(instance(excluded_addresses=(VirtualAddress(address="10.0.1.9", device="eth1"),)))
     host.kernel.set_up("eth1", False)
     host.observe()
     assert machine(host).state is State.FAULT
 
 
-def test_dont_track_primary_tolerates_the_own_interface_down_but_not_away():
+def test_dont_track_primary_tolerates_a_down_but_not_a_missing_interface():
     host = started(instance(track_primary=False))
     host.kernel.set_up("eth0", False)
     host.observe()
@@ -567,7 +567,7 @@ def test_dont_track_primary_tolerates_the_own_interface_down_but_not_away():
     assert machine(host).state is State.FAULT
 
 
-def test_an_interface_that_is_made_again_is_announced_with_its_new_hardware_address():
+def test_recreated_interface_is_announced_with_its_new_mac_address():
     host = started(instance(addresses=(VirtualAddress(address="10.0.1.9", device="eth1"),)))
     host.kernel.remove_link("eth1")
     host.observe()
@@ -578,7 +578,7 @@ def test_an_interface_that_is_made_again_is_announced_with_its_new_hardware_addr
     assert {(link, address) for _, link, address in host.announced} == {("eth1", "10.0.1.9")}
 
 
-def test_another_hardware_address_is_announced():
+def test_mac_address_change_is_announced():
     host = started()
     host.announced.clear()
     host.kernel.set_hardware_address("eth0", b"\x02\x00\x00\x00\x00\xaa")
@@ -608,7 +608,7 @@ def test_every_address_is_announced_on_its_own_interface_also_excluded_and_ipv6_
     }
 
 
-def test_announcements_are_paced_and_end_with_mastery():
+def test_announcements_are_paced_and_stop_on_step_down():
     host = started(instance(garp=GarpPolicy(delay_s=0.0, repeat=5, interval_s=0.5)), settle=3.7)
     assert len(host.announced) == 1
     wait(host, 0.5)
@@ -670,7 +670,7 @@ CHANGES = [
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_every_attribute_of_an_address_follows_the_file_without_a_change_of_state(change):
+def test_address_attributes_follow_the_configuration_without_a_state_change(change):
     host = started()
     before = len(host.events)
     plain = {"address": "10.0.0.9", "prefix_length": 24}
@@ -702,7 +702,7 @@ def test_a_removed_instance_reports_deleted_and_leaves_no_address():
 
 
 @pytest.mark.parametrize("change", [{"virtual_router_id": 60}, {"interface": "eth1"}, {"version": 3}])
-def test_another_identity_begins_as_backup(change):
+def test_identity_change_restarts_as_backup(change):
     host = started()
     host.reload(file(instance(**change)))
     assert [event.state for event in host.events[-2:]] == ["MASTER", "BACKUP"]
@@ -727,7 +727,7 @@ def test_an_address_removed_by_another_program_is_added_announced_and_logged():
     wait(host, 0.1)
     assert ("eth0", "10.0.0.9") in addresses(host)
     assert len(host.announced) == 5
-    assert "(V) address 10.0.0.9 was removed by another program: putting it back" in texts(host)
+    assert "(V) Address 10.0.0.9 was removed by another program; adding it again" in texts(host)
 
 
 # -- sync groups ------------------------------------------------------------------------------------------------------
@@ -759,25 +759,25 @@ def test_a_group_that_starts_with_a_fault_is_not_backup_first():
     assert [e.state for e in host.events if isinstance(e, GroupChanged)] == ["FAULT"]
 
 
-def test_one_member_at_fault_is_the_fault_of_all_until_it_is_taken_out():
+def test_member_fault_affects_the_group_until_the_member_is_removed():
     host = started(*pair(), groups=GROUP)
     host.kernel.set_up("eth1", False)
     host.observe()
-    assert str(machine(host).reason) == "another member of the sync group is in FAULT"
+    assert str(machine(host).reason) == "another member of the sync group is in FAULT state"
     assert addresses(host) == OWN
     host.reload(file(*pair(), groups=(SyncGroup(name="G", members=("V",)),)))
     wait(host, 4.0)
     assert (machine(host).state, machine(host, "W").state) == (State.MASTER, State.FAULT)
 
 
-def test_a_removed_group_reports_stop_and_its_members_go_on():
+def test_removed_group_reports_stop_and_its_members_continue():
     host = started(*pair(), groups=GROUP)
     before = len(host.events)
     host.reload(file(*pair()))
     assert host.events[before:] == [GroupChanged("G", "STOP")]
 
 
-def test_members_are_handed_over_together():
+def test_group_members_fail_over_together():
     host = started(*pair(), groups=GROUP)
     host._give(HandOverRequested("W"))
     assert machine(host).state is machine(host, "W").state is State.HANDING_OVER
@@ -788,7 +788,7 @@ def test_members_are_handed_over_together():
     assert machine(host).state is State.MASTER
 
 
-def test_a_director_that_replaces_a_dead_one_does_not_take_back_what_was_handed_over():
+def test_restarted_engine_does_not_preempt_after_a_planned_failover():
     host = made()
     host.start(file(instance(priority=150)), handed_over=frozenset({"V"}))
     for _ in range(6):
@@ -802,8 +802,8 @@ def test_a_director_that_replaces_a_dead_one_does_not_take_back_what_was_handed_
     assert machine(host).state is State.MASTER
 
 
-def test_a_node_that_is_given_back_while_its_cable_is_out_takes_over_when_it_is_back():
-    """``relevo failover --back`` came while the interface was down, and was forgotten: the node stayed backup for ever."""
+def test_failover_back_during_a_link_failure_takes_effect_on_recovery():
+    """``relevo failover --back`` must not be lost while the interface is down, or the node would stay backup for ever."""
     host = started(instance(priority=150))
     host._give(HandOverRequested("V"))
     wait(host, 0.5)
@@ -821,59 +821,59 @@ def test_a_node_that_is_given_back_while_its_cable_is_out_takes_over_when_it_is_
     assert machine(host).state is State.MASTER
 
 
-# -- the plane --------------------------------------------------------------------------------------------------------
+# -- data plane -------------------------------------------------------------------------------------------------------
 
 
-def test_a_higher_backup_waits_for_its_plane_and_logs_it():
+def test_higher_priority_backup_waits_for_its_data_plane_and_logs_it():
     host = started(instance(priority=150), settle=0.5, plane_ready=False)
     for _ in range(20):
         receive_advert(host, 100)
         wait(host, 1.0)
     assert (machine(host).state, machine(host).waiting) == (State.BACKUP, "data_plane")
-    assert f"(V) waits for its data plane before it takes over from {PEER}" in texts(host)
+    assert f"(V) Waiting for the data plane before preempting {PEER}" in texts(host)
     host.observe_source(PlaneReady(True))
     receive_advert(host, 100)
     wait(host, 4.0)
     assert machine(host).state is State.MASTER
 
 
-def test_whether_connections_are_here_is_known_to_routers_that_come_later():
+def test_sync_state_applies_to_routers_added_later():
     host = started(instance(preempt_when_synced_s=60.0), settle=0.5)
     host.observe_source(Synced(True))
     host.reload(file(instance(preempt_when_synced_s=60.0), pair()[1]))
     assert all(router.machine.preemption.synced for router in host.director.routers.values())
 
 
-# -- what fails -------------------------------------------------------------------------------------------------------
+# -- failures ---------------------------------------------------------------------------------------------------------
 
 
-def test_adverts_that_cannot_be_sent_are_a_fault_and_are_tried_again_ever_more_rarely():
+def test_send_failures_cause_a_fault_and_are_retried_with_backoff():
     host = started()
     host.firewall = True
     wait(host, 2.0)
     assert machine(host).state is State.MASTER, "two adverts may be lost"
     wait(host, 1.0)
-    assert str(machine(host).reason) == "adverts cannot be sent: Operation not permitted"
+    assert str(machine(host).reason) == "cannot send adverts: Operation not permitted"
     assert ("eth0", "10.0.0.9") not in addresses(host)
     host.announced.clear()
     wait(host, 120.0)
-    assert [event.state for event in host.events] == ["BACKUP", "MASTER", "FAULT"], "trying again is no change of state"
+    assert [event.state for event in host.events] == ["BACKUP", "MASTER", "FAULT"], "a retry does not change the state"
     assert host.announced == [], "an address that is not kept is not announced"
     host.firewall = False
     wait(host, 70.0)
     assert machine(host).state is State.MASTER
 
 
-def test_one_destination_of_several_may_be_out_of_reach():
+def test_one_unreachable_destination_of_several_is_tolerated():
     host = started(instance(unicast_peers=(PEER, "10.0.0.3")))
     for _ in range(9):
         host._give(SendFailed("V", "10.0.0.3", "No route to host"))
         wait(host, 1.0)
     assert machine(host).state is State.MASTER
-    assert texts(host).count("V cannot reach its neighbours: cannot send adverts to 10.0.0.3: No route to host") == 1
+    assert texts(host).count("V cannot reach its peers: cannot send adverts to 10.0.0.3: No route to host") == 1
 
 
-def test_sending_that_works_again_in_between_is_no_fault():
+def test_intermittent_send_failures_are_not_a_fault():
     host = started()
     for _ in range(5):
         for failing in (True, True, False):
@@ -902,13 +902,13 @@ def test_a_socket_that_cannot_be_opened_is_a_fault_until_it_can():
     wait(host, 8.0)
     assert machine(host).state is State.FAULT
     assert str(machine(host).reason) == "cannot open a raw socket for VRRP: not permitted (run as root)"
-    assert [event.state for event in host.events] == ["FAULT"], "trying again is no change of state"
+    assert [event.state for event in host.events] == ["FAULT"], "a retry does not change the state"
     refused = False
     wait(host, 64.0)
     assert machine(host).state is State.MASTER
 
 
-def test_an_address_that_the_kernel_refuses_is_logged_once_and_retried():
+def test_rejected_address_is_logged_once_and_retried():
     host = started()
     address = next(each.set for each in host.kernel.addresses if each.set.address == "10.0.0.9")
     host.kernel.remove(address)
@@ -919,7 +919,7 @@ def test_an_address_that_the_kernel_refuses_is_logged_once_and_retried():
         host.observe()
         wait(host, 6.0)
     assert len(tries) > 3
-    assert sum(line.endswith("is refused by the kernel: Invalid argument") for line in texts(host)) == 1
+    assert sum(line.endswith("was rejected by the kernel: Invalid argument") for line in texts(host)) == 1
     host.kernel.add = add
     wait(host, 6.0)
     assert ("eth0", "10.0.0.9") in addresses(host)
@@ -938,13 +938,13 @@ def on_one_segment(count):
 
 
 def refusing(host, address="10.0.0.9"):
-    """Have the kernel of a host refuse an address."""
+    """Make the kernel of a host reject an address."""
     add = host.kernel.add
     host.kernel.add = lambda wanted, **how: "Permission denied" if wanted.address == address else add(wanted, **how)
     return add
 
 
-def test_who_can_have_an_address_is_master_and_not_who_is_refused_it():
+def test_node_with_a_rejected_address_lets_the_other_become_master():
     hosts = on_one_segment(2)
     add = refusing(hosts[0])
     for host, priority in zip(hosts, (150, 100), strict=True):
@@ -952,13 +952,13 @@ def test_who_can_have_an_address_is_master_and_not_who_is_refused_it():
     wait(hosts[0], 20.0)
     assert [machine(host).state for host in hosts] == [State.FAULT, State.MASTER]
     assert "Permission denied" in str(machine(hosts[0]).reason)
-    assert "MASTER" not in [event.state for event in hosts[0].events], "no script hears of a master without its addresses"
+    assert "MASTER" not in [event.state for event in hosts[0].events], "MASTER is not reported without the addresses"
     hosts[0].kernel.add = add
     wait(hosts[0], 20.0)
     assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
 
 
-def test_a_refused_address_is_tried_without_a_change_of_state_and_forgotten_with_its_declaration():
+def test_rejected_address_is_retried_silently_and_forgotten_when_unconfigured():
     hosts = on_one_segment(2)
     refusing(hosts[0], "10.0.0.8")
     extra = {"excluded_addresses": (VirtualAddress(address="10.0.0.8"),)}
@@ -969,13 +969,13 @@ def test_a_refused_address_is_tried_without_a_change_of_state_and_forgotten_with
     hosts[0].kernel.add(SetAddress(hosts[0].kernel.links["eth0"].index, "10.0.0.77", 24))
     hosts[0].observe()
     wait(hosts[0], 30.0)
-    assert (machine(hosts[0]).state, len(hosts[0].events)) == (State.FAULT, told), "trying again is no change of state"
+    assert (machine(hosts[0]).state, len(hosts[0].events)) == (State.FAULT, told), "a retry does not change the state"
     hosts[0].reload(file(instance(priority=150)))
     wait(hosts[0], 10.0)
     assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
 
 
-def test_a_refused_address_is_forgotten_with_its_interface():
+def test_rejected_address_is_forgotten_with_its_interface():
     hosts = on_one_segment(2)
     add = refusing(hosts[0], "10.0.1.8")
     elsewhere = VirtualAddress(address="10.0.1.8", device="eth1")
@@ -992,7 +992,7 @@ def test_a_refused_address_is_forgotten_with_its_interface():
     assert machine(hosts[0]).state is State.BACKUP, "without a trial"
 
 
-def test_a_master_without_an_address_is_better_than_none():
+def test_one_node_becomes_master_if_all_reject_an_address():
     hosts = on_one_segment(2)
     for host, priority in zip(hosts, (150, 100), strict=True):
         refusing(host, "10.0.0.8")
@@ -1008,7 +1008,7 @@ def test_a_master_without_an_address_is_better_than_none():
     assert len(master.events) == events
 
 
-def test_an_address_that_the_kernel_takes_at_a_later_try_is_announced():
+def test_address_accepted_on_retry_is_announced():
     host = made()
     add = host.kernel.add
     host.kernel.add = lambda wanted, **_: "Invalid argument"
@@ -1022,15 +1022,15 @@ def test_an_address_that_the_kernel_takes_at_a_later_try_is_announced():
     assert [address for _, _, address in host.announced] == ["10.0.0.9"] * 5
 
 
-def test_an_address_that_cannot_be_removed_is_still_ours():
+def test_address_that_cannot_be_removed_stays_owned():
     host = started()
     address = next(each.set for each in host.kernel.addresses if each.set.address == "10.0.0.9")
     host._give(OperationFailed(address, False, "Operation not permitted"))
     assert address.key in host.director.situation.addresses.placed
-    assert [*map(str, host.conditions())] == ["address 10.0.0.9 is refused by the kernel: Operation not permitted"]
+    assert [*map(str, host.conditions())] == ["address 10.0.0.9 was rejected by the kernel: Operation not permitted"]
 
 
-def test_answers_for_a_router_that_is_gone_change_nothing():
+def test_results_for_a_removed_router_are_ignored():
     host = started()
     host._give(PortFailed("W", "late"))
     host._give(SendFailed("W", PEER, "late"))
@@ -1040,7 +1040,7 @@ def test_answers_for_a_router_that_is_gone_change_nothing():
 # -- adverts ----------------------------------------------------------------------------------------------------------
 
 
-def test_what_is_not_admitted_is_counted_and_logged_once():
+def test_rejected_adverts_are_counted_and_logged_once():
     host = started()
     for _ in range(3):
         receive_advert(host, 200, source="10.0.0.1")
@@ -1049,7 +1049,7 @@ def test_what_is_not_admitted_is_counted_and_logged_once():
         host.deliver("eth0", PEER, "224.0.0.18", b"\x21\x33\x64\x01\x00\x01\x00\x00")
     counted = machine(host).counters.refused
     assert counted == {"own": 3, "truncated": 6, "length": 3}
-    assert sum("further ones are only counted" in text for text in texts(host)) == 2
+    assert sum("further ones are counted but not logged" in text for text in texts(host)) == 2
     assert machine(host).state is State.MASTER
 
 
@@ -1081,7 +1081,7 @@ def own_source(host):
     return None if spec is None else spec.source
 
 
-def test_adverts_over_ipv6_come_from_a_link_local_address_that_is_nobody_elses():
+def test_ipv6_adverts_use_a_link_local_source_that_is_not_a_vip():
     host = made()
     for address in ("2001:db8::1", "fe80::9", "fe80::1"):
         host.kernel.add(SetAddress(1, address, 64))
@@ -1089,7 +1089,7 @@ def test_adverts_over_ipv6_come_from_a_link_local_address_that_is_nobody_elses()
     assert own_source(host) == "fe80::1"
 
 
-def test_another_host_with_the_address_that_these_come_from_is_named():
+def test_conflict_on_the_ipv6_source_address_is_reported():
     host = made()
     host.kernel.add(SetAddress(1, "fe80::1", 64))
     host.start(file(instance(**SIX)))
@@ -1097,10 +1097,13 @@ def test_another_host_with_the_address_that_these_come_from_is_named():
     for _ in range(3):
         host.hear("eth0", "b", "fe80::1")
         wait(host, 1.0)
-    assert texts(host)[-1] == "fe80::1 is this node's own address, and another host's too: 62:00:00:00:00:00 uses fe80::1 too"
+    assert (
+        texts(host)[-1]
+        == "fe80::1 is assigned to both this node and another host (address conflict): 62:00:00:00:00:00 is also using fe80::1"
+    )
 
 
-def test_unicast_adverts_over_ipv6_come_from_an_address_of_the_peers_kind():
+def test_ipv6_unicast_source_matches_the_scope_of_the_peers():
     for peers, expected in ((("2001:db8::2",), "2001:db8::1"), (("fe80::2",), "fe80::1")):
         host = made()
         for address in ("fe80::1", "2001:db8::1"):
@@ -1109,7 +1112,7 @@ def test_unicast_adverts_over_ipv6_come_from_an_address_of_the_peers_kind():
         assert own_source(host) == expected
 
 
-def test_an_address_that_is_still_looked_at_for_duplicates_is_no_source_yet():
+def test_tentative_address_is_not_used_as_source():
     host = made()
     host.kernel.addresses.append(ObservedAddress(SetAddress(1, "fe80::1", 64), tentative=True))
     host.start(file(instance(**SIX)))
@@ -1126,7 +1129,7 @@ def signed(sequence, *, priority=200, key=b"secret\0\0", ttl=255):
     return ah.wrap(advert, ah.Header(PEER, "224.0.0.18", ttl, 1, sequence), key)
 
 
-def test_with_ah_a_repeated_or_forged_advert_is_refused():
+def test_ah_rejects_replayed_and_forged_adverts():
     host = started(instance(authentication=Authentication(AuthenticationType.AH, "secret")))
     sent = host.director.routers["V"].adverts._sequence
     assert sent > 0
@@ -1141,7 +1144,7 @@ def test_with_ah_a_repeated_or_forged_advert_is_refused():
     assert machine(host).counters.refused["sequence_number"] == 2
     wait(host, 10.0)
     assert machine(host).state is State.MASTER
-    assert host.director.routers["V"].adverts._sequence > sent + 5  # it goes on where its predecessor ended
+    assert host.director.routers["V"].adverts._sequence > sent + 5  # the sequence continues from the previous master's
 
 
 SECRET = bytes(range(32))
@@ -1153,7 +1156,7 @@ def signed_advert(at, priority=200, *, key=1, secret=SECRET, source=PEER):
     return advert + auth_hmac.sign(advert, source, key, secret, int(at * 2**32))
 
 
-def test_with_signatures_only_new_adverts_of_who_has_a_key_count():
+def test_auth_hmac_accepts_only_fresh_adverts_with_a_known_key():
     host = started(instance(auth_hmac=SIGNING), settle=10.0)
     now = host.simulation.now
     for refused in (
@@ -1167,21 +1170,21 @@ def test_with_signatures_only_new_adverts_of_who_has_a_key_count():
     assert machine(host).state is State.MASTER
     refusals = {"not_signed": 1, "authentication": 1, "unknown_key": 1, "time_window": 2}
     assert {**machine(host).counters.refused} == refusals
-    for key, secret in ((1, SECRET), (2, SECRET[::-1])):  # while keys are being replaced both count
+    for key, secret in ((1, SECRET), (2, SECRET[::-1])):  # both keys are valid during a key rotation
         host.deliver("eth0", PEER, "224.0.0.18", signed_advert(now + key / 10, key=key, secret=secret))
         assert machine(host).state is State.BACKUP
     host.deliver("eth0", PEER, "224.0.0.18", signed_advert(now + 0.2, key=2, secret=SECRET[::-1]))
     assert machine(host).counters.refused["sequence_number"] == 1
 
 
-def test_a_clock_that_differs_is_named_before_its_adverts_are_dropped():
+def test_clock_skew_is_reported_before_adverts_are_dropped():
     host = started(instance(auth_hmac=SIGNING))
     for _ in range(3):
         wait(host, 1.0)
         host.deliver("eth0", PEER, "224.0.0.18", signed_advert(host.simulation.now - 3.0))
     warned = [line for line in texts(host) if "clock" in line]
     assert [line.partition(": ")[2] for line in warned] == [
-        f"the clock of {PEER} differs by more than 2.5 s; from 5 s on its adverts are dropped"
+        f"the clock of {PEER} differs by more than 2.5 s; its adverts are dropped at 5 s"
     ]
     for _ in range(7):
         wait(host, 1.0)
@@ -1212,7 +1215,7 @@ def test_signatures_are_introduced_and_keys_replaced_without_a_takeover():
     assert not machine(hosts[1]).counters.refused
 
 
-def test_signed_adverts_over_ipv6_have_the_checksum_that_was_asked_for():
+def test_signed_ipv6_adverts_use_the_configured_checksum():
     simulation = Simulation()
     hosts = []
     for name, own, peer, priority in (("a", "fe80::1", "fe80::2", 150), ("b", "fe80::2", "fe80::1", 100)):
@@ -1228,18 +1231,18 @@ def test_signed_adverts_over_ipv6_have_the_checksum_that_was_asked_for():
     assert [machine(host).state for host in hosts] == [State.MASTER, State.BACKUP]
 
 
-def test_without_the_key_in_its_file_an_instance_is_in_fault():
+def test_unreadable_key_file_is_a_fault():
     unread = AuthHmac((HmacKey(1, file="/etc/relevo/key"),), active_key=1)
     host = started(instance(auth_hmac=unread))
     assert machine(host).state is State.FAULT
-    assert str(machine(host).reason) == "key 1 of auth_hmac cannot be read from its file"
+    assert str(machine(host).reason) == "cannot read auth_hmac key 1 from its file"
     read = unread.with_files({"/etc/relevo/key": b"hex:" + SECRET.hex().encode()})
     host.reload(file(instance(auth_hmac=read)))
     wait(host, 5.0)
     assert machine(host).state is State.MASTER
 
 
-# -- the end ----------------------------------------------------------------------------------------------------------
+# -- shutdown and restart ---------------------------------------------------------------------------------------------
 
 
 def test_after_a_stop_nothing_is_configured_or_started_any_more():
@@ -1252,7 +1255,7 @@ def test_after_a_stop_nothing_is_configured_or_started_any_more():
     assert host.director.deadline() is None or host.director.finished
 
 
-def test_a_second_stop_does_not_wait_for_a_successor():
+def test_second_stop_does_not_wait_for_a_new_master():
     host = started()
     host.stop()
     assert not host.director.finished
@@ -1261,7 +1264,7 @@ def test_a_second_stop_does_not_wait_for_a_successor():
     assert addresses(host) == OWN
 
 
-def test_a_new_worker_goes_on_where_the_dead_one_was():
+def test_restarted_worker_resumes_as_master():
     host = started()
     placed = host.local.placed
     assert placed == {(1, "10.0.0.9", 24)}
@@ -1269,14 +1272,14 @@ def test_a_new_worker_goes_on_where_the_dead_one_was():
     host.operations.clear()
     host.start(file(instance()), resume=frozenset({"V"}), placed=placed)
     assert machine(host).state is State.MASTER
-    assert host.operations == [], "the address stays, at every moment"
+    assert host.operations == [], "the address is never removed"
     host.crash()
     host.start(file(), placed=placed)
-    assert addresses(host) == OWN, "what the dead one had set is not left behind"
+    assert addresses(host) == OWN, "the addresses of the dead worker are cleaned up"
 
 
 @pytest.mark.parametrize("meanwhile", ["stop", "reload", "fault"])
-def test_a_master_that_does_not_go_on_after_a_restart_leaves_no_address(meanwhile):
+def test_master_that_does_not_resume_leaves_no_address(meanwhile):
     host = started()
     placed = host.local.placed
     host.crash()
@@ -1292,7 +1295,7 @@ def test_a_master_that_does_not_go_on_after_a_restart_leaves_no_address(meanwhil
     assert director.finished is (meanwhile == "stop")
 
 
-def test_a_master_that_a_reload_removes_before_it_goes_on_does_not_go_on_when_it_returns():
+def test_instance_removed_before_resuming_does_not_resume_when_added_again():
     host = started()
     placed = host.local.placed
     host.crash()
@@ -1300,7 +1303,7 @@ def test_a_master_that_a_reload_removes_before_it_goes_on_does_not_go_on_when_it
     director.start(host.simulation.now)
     director.receive(Configure(file(), host.kernel.world()), host.simulation.now)
     effects = director.receive(Configure(file(instance()), host.kernel.world()), host.simulation.now)
-    assert removed(effects) == ["10.0.0.9"], "it is still there for this world"
+    assert removed(effects) == ["10.0.0.9"], "the address still exists in this network state"
 
 
 def removed(effects):
@@ -1314,7 +1317,7 @@ CHK = VrrpScript(name="chk", script=Script(("/bin/check",)))
 
 
 def tracking(*tracked, **changes):
-    """An instance that tracks scripts and files, and a file that declares them."""
+    """An instance that tracks scripts and files, and a configuration that declares them."""
     one = instance(priority=changes.pop("priority", 150), tracked=tracked, **changes)
     scripts = tuple(VrrpScript(name=t.name, script=CHK.script) for t in tracked if t.kind is SCRIPT)
     files = tuple(TrackFile(name=t.name, path="/m") for t in tracked if t.kind is FILE)
@@ -1339,13 +1342,13 @@ def test_a_failing_script_without_weight_is_a_fault_and_its_success_ends_it():
     assert machine(host).state is State.MASTER
     observe(host, SCRIPT, "chk", 0)
     assert machine(host).state is State.FAULT
-    assert "(V) vrrp_script chk fails" in texts(host)
+    assert "(V) vrrp_script chk failed" in texts(host)
     assert addresses(host) == {("eth0", "10.0.0.1"), ("eth1", "10.0.1.1")}
     observe(host, SCRIPT, "chk", 1)
     assert machine(host).state is State.BACKUP
 
 
-def test_a_weight_changes_the_priority_in_adverts_and_says_so():
+def test_tracker_weight_changes_the_priority_and_is_logged():
     _, configuration = tracking(Tracked(SCRIPT, "chk", -40), Tracked(FILE, "mode", 2))
     host = begun(configuration, chk=1)
     observe(host, FILE, "mode", 10)
@@ -1355,18 +1358,18 @@ def test_a_weight_changes_the_priority_in_adverts_and_says_so():
     assert "(V) Changing effective priority from 170 to 130" in texts(host)
 
 
-def test_changes_of_the_priority_are_events_if_asked_for():
+def test_notify_priority_changes_emits_events():
     _, configuration = tracking(Tracked(SCRIPT, "chk", -40), notify_priority_changes=True)
     host = begun(configuration, chk=1)
     effects = host.director.receive(Observation(SCRIPT, 0, "chk"), host.simulation.now)
     assert InstanceNoticed("V", "MASTER_PRIORITY", 110) in effects
 
 
-def test_an_instance_waits_for_the_first_result_of_what_could_be_its_fault():
+def test_instance_waits_for_the_first_result_of_unweighted_trackers():
     _, configuration = tracking(Tracked(SCRIPT, "chk"), Tracked(SCRIPT, "other", -5))
     host = begun(configuration)
     assert machine(host).state is State.INIT
-    assert str(machine(host).reason) == "waits for the first result of vrrp_script chk"
+    assert str(machine(host).reason) == "waiting for the first result of vrrp_script chk"
     assert addresses(host) == {("eth0", "10.0.0.1"), ("eth1", "10.0.1.1")}
     observe(host, SCRIPT, "chk", 1)
     assert machine(host).state is State.BACKUP
@@ -1390,7 +1393,7 @@ def test_the_members_of_a_group_wait_for_each_other():
 
 
 @pytest.mark.parametrize(("result", "state"), [(1, "BACKUP"), (0, "FAULT")])
-def test_a_group_is_reported_after_its_members_and_in_no_state_that_they_lack(result, state):
+def test_group_is_reported_after_its_members_with_the_same_state(result, state):
     one, configuration = tracking(Tracked(SCRIPT, "chk"))
     host = begun(Configuration(vrrp_instances=(one, pair()[1]), sync_groups=GROUP, trackers=configuration.trackers))
     observe(host, SCRIPT, "chk", result)
@@ -1405,7 +1408,7 @@ def test_a_script_that_cannot_be_observed_is_not_tracked():
     assert machine(host).state is State.MASTER
 
 
-def test_an_instance_that_a_reload_has_track_a_script_keeps_its_state_until_the_first_result():
+def test_script_tracked_by_a_reload_keeps_the_state_until_its_first_result():
     host = started(instance(priority=150))
     _, configuration = tracking(Tracked(SCRIPT, "chk"))
     host.reload(configuration)
@@ -1419,13 +1422,13 @@ def test_an_observation_of_a_removed_source_is_ignored():
     _, configuration = tracking(Tracked(SCRIPT, "chk"))
     host = begun(configuration, chk=1)
     host.reload(file(instance(priority=150)))
-    observe(host, SCRIPT, "chk", 0)  # it was on its way
+    observe(host, SCRIPT, "chk", 0)  # it was in flight
     host.reload(configuration)
     wait(host, 3.0)
     assert machine(host).state is State.MASTER
 
 
-def test_a_worker_that_is_replaced_knows_the_sources():
+def test_restarted_worker_keeps_the_tracker_values():
     _, configuration = tracking(Tracked(SCRIPT, "chk", -40))
     host = begun(configuration, chk=0)
     host.crash()
@@ -1457,7 +1460,7 @@ def test_the_delay_is_counted_from_the_start_or_from_the_boot(startup_s, boot_s,
 
 def test_an_instance_that_must_not_use_multicast_is_in_fault_without_peers():
     host = started(instance(unicast_fault_no_peer=True))
-    assert [str(fault) for fault in machine(host).faults] == ["no unicast_peer is named, and unicast_fault_no_peer is given"]
+    assert [str(fault) for fault in machine(host).faults] == ["unicast_fault_no_peer is set and no unicast_peer is configured"]
 
 
 def test_an_owner_may_ignore_adverts():
@@ -1479,14 +1482,14 @@ def test_an_advert_of_lower_priority_is_noticed_by_a_master():
     assert InstanceNoticed("V", "MASTER_RX_LOWER_PRI", 150) in effects
 
 
-def test_adverts_of_other_virtual_routers_are_logged_if_asked_for_once_for_each_source():
+def test_log_unknown_vrids_logs_once_per_source():
     wanted = GlobalDefs(log_unknown_vrids=True)
     host = made()
     host.start(Configuration(global_defs=wanted, vrrp_instances=(instance(),)))
     payload = wire.encode(Advert(2, 77, 100, 1.0, ("10.0.0.9",)), PEER, "224.0.0.18")
     for _ in range(3):
         host._give(PacketReceived(frozenset(("V",)), payload, Envelope(PEER, "224.0.0.18", 255)))
-    assert texts(host).count(f"advert of unknown virtual router 77 from {PEER}") == 1
+    assert texts(host).count(f"Received an advert for unknown virtual router ID 77 from {PEER}") == 1
 
 
 def test_a_deleted_instance_is_reported_as_deleted():
@@ -1496,7 +1499,7 @@ def test_a_deleted_instance_is_reported_as_deleted():
     assert [event.state for event in host.events] == ["DELETED"]
 
 
-def test_neighbour_advertisements_have_a_pause_of_their_own():
+def test_neighbour_advertisements_have_their_own_interval():
     excluded = (VirtualAddress(address="fd00::9", prefix_length=64),)
     garp = GarpPolicy(delay_s=0.0, repeat=3, interval_s=0.0, gna_interval_s=0.5)
     host = started(instance(priority=150, excluded_addresses=excluded, garp=garp), settle=8.0)
@@ -1505,10 +1508,10 @@ def test_neighbour_advertisements_have_a_pause_of_their_own():
     assert at["fd00::9"][-1] - at["fd00::9"][0] == pytest.approx(1.0)
 
 
-def test_an_address_that_another_program_set_on_a_backup_goes_with_a_line():
+def test_vip_added_externally_on_a_backup_is_removed_and_logged():
     host = started(instance(priority=100), settle=0.0)
     receive_advert(host, 200)
     host.kernel.add(SetAddress(host.kernel.links["eth0"].index, "10.0.0.9", 32))
     host.observe()
     assert ("eth0", "10.0.0.9") not in addresses(host)
-    assert any("10.0.0.9, which this node has not set" in text for text in texts(host))
+    assert any("10.0.0.9: this node did not add it" in text for text in texts(host))

@@ -1,4 +1,4 @@
-"""The edges of an election: whose adverts count, a node that stood still, two masters, and BFD that is shut down."""
+"""Edge cases of the election: which adverts are accepted, a stalled node, split brain, and a BFD shutdown."""
 
 import pytest
 
@@ -37,7 +37,7 @@ def kinds(host):
     return [condition.kind for condition in host.conditions()]
 
 
-# -- whose adverts count ----------------------------------------------------------------------------------------------
+# -- accepted adverts -------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def kinds(host):
     [({}, None, True), ({}, 255, True), ({}, 200, False), ({"starts_as_master": True}, None, False)],
     ids=["alone", "after-the-owner", "after-another", "state-master"],
 )
-def test_only_a_master_that_may_stand_in_for_an_owner_listens_for_it(settings, heard, listens):
+def test_only_an_interim_master_watches_for_the_address_owner(settings, heard, listens):
     host = started(instance(**settings), settle=0.1)
     if heard:
         receive_advert(host, heard)
@@ -56,15 +56,15 @@ def test_only_a_master_that_may_stand_in_for_an_owner_listens_for_it(settings, h
 
 
 @pytest.mark.parametrize("changes", [{}, {"authentication": Authentication(type=AuthenticationType.PASS, password="ours")}])
-def test_another_cluster_with_the_same_number_takes_nothing_away_and_is_named(changes):
+def test_other_cluster_with_the_same_vrid_is_ignored_and_reported(changes):
     host = started(instance(**changes))
     assert hear(host, "10.0.0.8") is State.MASTER
     (condition,) = host.conditions()
     assert (condition.kind, PEER in str(condition)) == (Kind.ROUTER_ID_SHARED, True)
-    assert host.director.routers["V"].dropped is None, "which would be told as two masters"
+    assert host.director.routers["V"].dropped is None, "this would be reported as split brain"
 
 
-def test_an_advert_with_one_of_our_addresses_counts_and_so_do_later_ones_of_that_master():
+def test_advert_with_a_shared_vip_and_later_ones_from_that_master_are_accepted():
     host = started()
     assert hear(host, "10.0.0.8", "10.0.0.9") is State.BACKUP
     for _ in range(5):
@@ -73,7 +73,7 @@ def test_an_advert_with_one_of_our_addresses_counts_and_so_do_later_ones_of_that
 
 
 @pytest.mark.parametrize("ours", [False, True])
-def test_adverts_count_with_the_other_kind_of_checksum(ours):
+def test_both_checksum_variants_are_accepted(ours):
     host = started(instance(version=3, checksum_with_pseudo_header=ours))
     assert hear(host, version=3, pseudo_header=not ours) is State.BACKUP
 
@@ -90,10 +90,10 @@ def test_adverts_count_with_the_other_kind_of_checksum(ours):
 def test_a_peer_may_send_from_another_address_unless_sources_are_checked(changes, address, state):
     host = started(instance(unicast_peers=("10.0.0.21",), **changes))
     assert [hear(host, address, destination="10.0.0.1") for _ in range(2)] == [state] * 2
-    assert sum("no unicast_peer" in text for text in texts(host)) == (state is State.BACKUP)
+    assert sum("not a unicast_peer" in text for text in texts(host)) == (state is State.BACKUP)
 
 
-def test_a_listed_peer_counts_whatever_addresses_it_has():
+def test_listed_peer_is_accepted_with_any_addresses():
     assert hear(started(instance(unicast_peers=(PEER,))), "10.0.0.8", destination="10.0.0.1") is State.BACKUP
 
 
@@ -114,7 +114,7 @@ def test_a_missing_source_address_is_a_fault_where_it_is_tracked_or_must_receive
     assert machine(started(instance(source_address=PEER, **changes))).state is State.FAULT
 
 
-def test_secondaries_are_promoted_where_the_file_says_so():
+def test_promote_secondaries_follows_the_configuration():
     other = instance("W", interface="eth1", addresses=(VirtualAddress(address="10.0.1.9", prefix_length=24),))
     host = started(instance(promote_secondaries=True), other)
     assert host.director.promoting_links == {host.kernel.links["eth0"].index}
@@ -122,7 +122,7 @@ def test_secondaries_are_promoted_where_the_file_says_so():
     assert host.director.promoting_links == set()
 
 
-# -- a node that stood still ------------------------------------------------------------------------------------------
+# -- a stalled node ---------------------------------------------------------------------------------------------------
 
 
 def following():
@@ -132,14 +132,14 @@ def following():
 
 
 def stand_still(host, seconds):
-    """Let time pass in which no timer of the director fires; return the time at its end."""
+    """Let time pass without running the engine's timers; return the new time."""
     now = host.simulation.now + seconds
     host.director.receive(StoodStill(seconds), now)
     return now
 
 
 @pytest.mark.parametrize(("seconds", "listens_s"), [(5.0, 1.25), (3.5, 1.25), (0.2, 3.41)])
-def test_a_backup_that_stood_still_listens_for_an_advert_before_it_takes_over(seconds, listens_s):
+def test_stalled_backup_waits_for_an_advert_before_it_takes_over(seconds, listens_s):
     host = following()
     now = stand_still(host, seconds)
     host.director.expire(now + listens_s - 0.01)
@@ -148,7 +148,7 @@ def test_a_backup_that_stood_still_listens_for_an_advert_before_it_takes_over(se
     assert machine(host).state is State.MASTER
 
 
-def test_a_stall_does_not_delay_the_takeover_from_a_master_that_gave_up():
+def test_stall_does_not_delay_the_takeover_after_a_step_down():
     host = following()
     receive_advert(host, 0)
     host.director.expire(stand_still(host, 0.7))
@@ -162,11 +162,11 @@ def test_a_backup_that_stalls_all_the_time_takes_over_from_a_dead_master():
     assert machine(host).state is State.MASTER
 
 
-# -- two masters ------------------------------------------------------------------------------------------------------
+# -- split brain ------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("interval_s", [0.1, 1.0, 3.0])
-def test_two_masters_that_hear_no_adverts_leave_the_clients_with_the_first_until_it_dies(interval_s, monkeypatch):
+def test_split_brain_leaves_clients_with_the_first_master_until_it_dies(interval_s, monkeypatch):
     cluster = pair(version=3, advert_interval_s=interval_s).run(30.0)
     announced, announce = [], cluster.simulation.announce
 
@@ -186,7 +186,7 @@ def test_two_masters_that_hear_no_adverts_leave_the_clients_with_the_first_until
 # -- BFD --------------------------------------------------------------------------------------------------------------
 
 
-def test_a_session_that_the_neighbour_shuts_down_keeps_its_verdict_and_says_so():
+def test_bfd_admin_down_keeps_the_status_and_raises_a_problem():
     host = with_session()
     for state in (SessionState.DOWN, SessionState.INIT, SessionState.ADMIN_DOWN):
         bfd_packet(host, state)
@@ -196,4 +196,4 @@ def test_a_session_that_the_neighbour_shuts_down_keeps_its_verdict_and_says_so()
         bfd_packet(host, state)
     assert kinds(host) == []
     wait(host, 10.0)
-    assert machine(host).state is State.FAULT, "silence is a failure again"
+    assert machine(host).state is State.FAULT, "a timeout is a failure again"

@@ -1,4 +1,4 @@
-"""Deadlines by name: the earliest is found, whatever was set before."""
+"""The timer queue returns the earliest deadline, regardless of earlier updates."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -7,7 +7,7 @@ from relevo.node.vrrp.virtual_routers import Schedule
 
 
 @given(st.lists(st.tuples(st.sampled_from("abcdef"), st.one_of(st.none(), st.integers(0, 50))), max_size=300))
-def test_what_is_due_is_what_was_set_last(steps):
+def test_last_deadline_set_for_a_name_applies(steps):
     schedule, expected = Schedule(), {}
     for number, (name, at) in enumerate(steps):
         schedule.set(name, at)

@@ -14,7 +14,7 @@ def told(peers: Peers, seconds: range) -> list[tuple[int, DirectorChanged]]:
     return [(second, effect) for second in seconds for effect in peers.receive(PeersMissed({PEER: WHY}), float(second))]
 
 
-def test_a_peer_without_vrrp_is_told_once_and_again_when_it_is_back() -> None:
+def test_peer_without_vrrp_and_its_recovery_are_reported_once() -> None:
     peers = Peers(lambda: {PEER: 2})
     assert told(peers, range(20)) == [(int(PATIENCE_S), DirectorChanged(PEER, "", heard=False, reason=WHY))]
     assert [(address, each.since) for address, each in peers.missing.items()] == [(PEER, 0.0)]
@@ -24,27 +24,27 @@ def test_a_peer_without_vrrp_is_told_once_and_again_when_it_is_back() -> None:
     assert (peers.missing, peers.deadline()) == ({}, None)
 
 
-def test_a_restart_of_the_peer_is_no_news() -> None:
+def test_peer_restart_is_not_reported() -> None:
     peers = Peers(lambda: {PEER: 2})
     assert told(peers, range(3)) == []
     assert peers.expire(2 + QUIET_S) == []
     assert told(peers, range(20, 23)) == []
 
 
-def test_of_a_peer_that_gets_no_adverts_any_more_nobody_says_that_it_is_back() -> None:
+def test_recovery_is_not_reported_for_a_peer_that_gets_no_adverts() -> None:
     peers = Peers(dict)
     told(peers, range(10))
     assert peers.expire(9 + QUIET_S) == []
     assert peers.missing == {}
 
 
-def test_who_says_hello_is_known_by_that() -> None:
+def test_peer_that_sends_hellos_is_not_monitored_by_errors() -> None:
     peers = Peers(lambda: {PEER: 2})
     peers.configure(Configuration(global_defs=GlobalDefs(directors=Directors((PEER,)))), 0.0)
     assert told(peers, range(10)) == []
 
 
-def test_hosts_that_get_adverts_are_looked_at_until_one_is_missing() -> None:
+def test_peers_are_probed_until_they_are_unreachable() -> None:
     peers = Peers(lambda: {PEER: 2})
     instance = VrrpInstance(name="VI_1", interface="eth0", virtual_router_id=51, priority=100, unicast_peers=(PEER,))
     peers.configure(Configuration(vrrp_instances=(instance,)), 1.0)
@@ -55,7 +55,7 @@ def test_hosts_that_get_adverts_are_looked_at_until_one_is_missing() -> None:
     assert peers.expire(1.0 + PROBE_S) == []
 
 
-def test_an_advert_of_the_peer_ends_its_absence_at_once_and_not_the_refusal_of_its_firewall() -> None:
+def test_advert_from_the_peer_clears_errors_except_firewall_rejections() -> None:
     peers = Peers(dict)
     told(peers, range(10))
     assert (peers.hear(PEER), peers.missing) == ([DirectorChanged(PEER, "", heard=True)], {})
