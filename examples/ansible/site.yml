@@ -1,10 +1,10 @@
-# Relevo in the place of keepalived, with the tasks of a keepalived role: the program is found as "keepalived", its version is
-# read, the file is validated before it is written, the service is enabled, started, and reloaded when the file changes.
+# Installs Relevo as a replacement for keepalived, with the usual tasks of a keepalived role: find the program, read its version,
+# validate and write the configuration, start the service, and reload it when the file changes.
 #
 #     ansible-playbook -i HOSTS examples/ansible/site.yml
 #
-# Relevo's command relevo-keepalived must be on the hosts (relevo_keepalived says where).
-- name: Two directors with a virtual address
+# relevo-keepalived must already be installed on the hosts, at the path in the variable relevo_keepalived.
+- name: Two nodes with a virtual IP
   hosts: all
   gather_facts: true
   vars:
@@ -13,7 +13,7 @@
     keepalived_interface: eth0
     keepalived_addresses: [192.168.6.240/24]
   tasks:
-    - name: Put Relevo where keepalived is looked for
+    - name: Link keepalived to relevo-keepalived
       ansible.builtin.file:
         src: "{{ relevo_keepalived }}"
         dest: /usr/local/sbin/keepalived
@@ -26,17 +26,17 @@
       register: keepalived_version
       changed_when: false
 
-    - name: Refuse one that cannot test a file
+    - name: Require a version that supports --config-test
       ansible.builtin.assert:
         that: keepalived_version.stderr_lines[0] | regex_search('[kK]eepalived v([0-9.]+) ', '\\1') | first is version('2.0.4', 'ge')
 
-    - name: Make the folder of the configuration
+    - name: Create the configuration directory
       ansible.builtin.file:
         path: /etc/keepalived
         state: directory
         mode: "0755"
 
-    - name: Install the unit, as the package of keepalived has it
+    - name: Install a unit like that of the keepalived package
       ansible.builtin.copy:
         dest: /etc/systemd/system/keepalived.service
         mode: "0644"

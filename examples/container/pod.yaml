@@ -1,11 +1,11 @@
-# One node: the addresses are the machine's. Each node has a ConfigMap of its own, or one file with @ID lines.
+# One node, on the host network. Give each node its own ConfigMap, or share one file with conditional @ID lines.
 apiVersion: v1
 kind: Pod
 metadata:
   name: relevo
 spec:
   hostNetwork: true
-  terminationGracePeriodSeconds: 30 # scripts have eight seconds, and the successor takes the addresses meanwhile
+  terminationGracePeriodSeconds: 30  # scripts get 8 s to finish while the peer takes over the VIPs
   containers:
     - name: relevo
       image: relevo
@@ -13,7 +13,7 @@ spec:
         capabilities:
           drop: [ALL]
           # NET_ADMIN and NET_RAW for VRRP, NET_BIND_SERVICE for the proxy's ports, BPF and PERFMON for the ebpf plane.
-          # With the other six each process has a user of its own; without them all are root, and as weak.
+          # The other six let each process run as its own user. Without them, all run as root with reduced capabilities.
           add: [NET_ADMIN, NET_RAW, NET_BIND_SERVICE, BPF, PERFMON, CHOWN, DAC_OVERRIDE, KILL, SETGID, SETUID, SETPCAP]
       startupProbe:
         exec: { command: [relevo, status, --json] }
@@ -24,7 +24,7 @@ spec:
       volumeMounts:
         - { name: configuration, mountPath: /etc/keepalived }
         - { name: state, mountPath: /var/lib/relevo }
-        # The ebpf plane keeps its connections here while the container restarts. Without it the plane is proxy.
+        # The ebpf data plane keeps its connections here across container restarts. Without this mount, Relevo uses proxy.
         - { name: bpf, mountPath: /sys/fs/bpf }
   volumes:
     - name: configuration
@@ -32,5 +32,5 @@ spec:
     - name: state
       hostPath: { path: /var/lib/relevo, type: DirectoryOrCreate }
     - name: bpf
-      # A folder of the node's BPF file system: the maps of other programs stay out of reach.
+      # A subdirectory of the host's BPF file system, so that the pod cannot access the maps of other programs.
       hostPath: { path: /sys/fs/bpf/relevo-pod, type: DirectoryOrCreate }
