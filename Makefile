@@ -4,7 +4,7 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 FUZZ   ?= 100000
 
-# What a target may need: Python's packages, and programs of the system. Each is set up once.
+# Prerequisites of the targets: Python packages and system packages. Each is installed once.
 DEV    := $(VENV)/.python-dev
 ALL    := $(VENV)/.system-dev $(DEV)
 LAB     = $(VENV)/.system-lab $(or $(wildcard $(DEV)),$(VENV)/.python-lab)
@@ -22,12 +22,12 @@ $(VENV)/.%: pyproject.toml scripts/setup
 	@PYTHON="$(PYTHON)" scripts/setup "$(VENV)" $(subst -, ,$*)
 	@touch $@
 
-setup: $(DEV) ## install Python's packages in .venv, and nothing else: no root needed
+setup: $(DEV) ## install the Python packages into .venv (does not need root)
 
-quick: bpf ## test what you have changed, in ten seconds
+quick: bpf ## run the tests that cover your change, in about 10 s
 	@$(BIN)/python -m tests.run_changed
 
-check: $(DEV) ## lint, types and the import contract, without tests
+check: $(DEV) ## run the linter, the type checker and the import contracts
 	@$(BIN)/ruff format --check src tests bench packaging
 	@$(BIN)/ruff check src tests bench packaging
 	@$(BIN)/mypy
@@ -37,45 +37,45 @@ format: $(DEV) ## format the code
 	@$(BIN)/ruff format src tests bench packaging
 	@$(BIN)/ruff check --fix --quiet src tests bench packaging
 
-test: $(ALL) bpf ## run the tests, in about a quarter of an hour
+test: $(ALL) bpf ## run the tests, in up to 15 minutes
 	@scripts/test "$(BIN)"
 
-proof: $(ALL) bpf ## run every test at full size, and half an hour of faults
+proof: $(ALL) bpf ## run every test at full size, then 30 minutes of fault injection
 	@RELEVO_FULL=1 scripts/test "$(BIN)"
 	@$(BIN)/python -m tests.soak --seeds 1-3 --minutes 10
 
 CLUSTER := examples/two-node-nat/master.conf examples/two-node-nat/backup.conf
 
-demo: $(LAB) ## run and check the article's cluster
+demo: $(LAB) ## build the two-node NAT example on this host and test its failover
 	@$(BUILD_BPF)
 	@$(BIN)/relevo lab drill --details --speed-up 10 $(DRILL) $(CLUSTER)
-	@echo "to keep it running, with its dashboards for your browser: $(BIN)/relevo lab up --web $(CLUSTER)" >&2
+	@echo "To keep the cluster running and open its dashboards, run: $(BIN)/relevo lab up --web $(CLUSTER)" >&2
 
-bench: $(ALL) bpf ## measure beside keepalived and HAProxy; prints ratios
+bench: $(ALL) bpf ## run the benchmarks against keepalived and HAProxy
 	@$(BIN)/python bench/run.py $(BENCH)
 
-soak: $(ALL) bpf ## faults of every kind for hours: make soak SOAK="--seeds 1-4 --minutes 30"
+soak: $(ALL) bpf ## inject random faults for a long time: make soak SOAK="--seeds 1-4 --minutes 30"
 	@$(BIN)/python -m tests.soak $(SOAK)
 
-fuzz: $(DEV) ## feed every parser corrupt input: make fuzz FUZZ=1000000
+fuzz: $(DEV) ## fuzz every parser: make fuzz FUZZ=1000000
 	@RELEVO_FUZZ=$(FUZZ) $(BIN)/python -m pytest -q -s tests/unit/config/test_fuzz.py tests/unit/wire/test_fuzz.py tests/unit/probes/test_fuzz.py
 
-coverage: $(DEV) ## measure how the unit tests cover the core packages
+coverage: $(DEV) ## measure the unit test coverage of the core packages
 	@$(BIN)/coverage run -m pytest -q tests/unit && $(BIN)/coverage report --include 'src/relevo/model/*,src/relevo/config/*,src/relevo/wire/*,src/relevo/fsm/*,src/relevo/schedulers/*'
 
-BUILD_BPF = $(BIN)/python -m relevo.planes.ebpf.build || echo "setup: without them the ebpf plane is left out" >&2; \
-	$(BIN)/python -m relevo.planes.proxy.build || echo "setup: without it the proxy plane relays in Python" >&2
+BUILD_BPF = $(BIN)/python -m relevo.planes.ebpf.build || echo "setup: the eBPF programs were not built, so the ebpf data plane is unavailable" >&2; \
+	$(BIN)/python -m relevo.planes.proxy.build || echo "setup: the compiled relay was not built, so the proxy data plane uses Python" >&2
 
 bpf: $(DEV) ## build the eBPF programs and the compiled relay if a source has changed
 	@$(BUILD_BPF)
 
-docs: $(DEV) ## write the generated reference pages anew
+docs: $(DEV) ## regenerate the reference pages
 	@$(BIN)/python scripts/reference
 
-site: $(DEV) ## build the site of the guides and references in build/site
+site: $(DEV) ## build the manual as a website in build/site
 	@$(BIN)/sphinx-build -q -W --keep-going docs build/site && echo "build/site/index.html"
 
-release: $(DEV) ## build what is released, the same bytes on any machine
+release: $(DEV) ## build the reproducible release files
 	@PYTHON="$(PYTHON)" packaging/release
 
 clean: ## remove everything that was set up or built

@@ -1,4 +1,4 @@
-"""The site of the pages in this folder: ``make site``."""
+"""Sphinx configuration for ``make site``."""
 
 import re
 
@@ -20,11 +20,11 @@ nitpicky = True
 
 
 def name_what_is_outside(_app, _page, source):
-    """Replace links that leave this folder by their text: the site has only what is in it."""
+    """Replace links to files outside this directory with their text, because the site does not contain those files."""
     source[0] = re.sub(r"\[([^]]+)\]\((?:\.\./)+(?!guides|reference|design|es)[\w./#-]+\)", r"\1", source[0])
 
 
 def setup(app):
-    """Register the change of the sources, and diagrams that the site shows as their text."""
+    """Register the link replacement, and show Mermaid diagrams as plain text."""
     app.add_lexer("mermaid", TextLexer)
     app.connect("source-read", name_what_is_outside)

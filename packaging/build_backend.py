@@ -1,9 +1,9 @@
-"""The build backend (PEP 517): setuptools, and what a wheel has beside the modules: compiled programs and the manual.
+"""The PEP 517 build backend: setuptools, extended to add the compiled programs and the man pages to a wheel.
 
-An editable install has neither: ``make bpf`` compiles in the checkout.
+An editable install has neither; ``make bpf`` compiles in the checkout.
 
-With the tools in ``packaging/locked`` and SOURCE_DATE_EPOCH, the same source gives the same bytes on any machine and day: so
-everybody can check a release. Much here is for that: modes without the umask, times and owners of the source, no bytecode.
+With the tools in ``packaging/locked`` and SOURCE_DATE_EPOCH, the build is reproducible, so that anyone can verify a release. For
+that reason it ignores the umask, normalises times and owners, and writes no bytecode.
 """
 
 from __future__ import annotations
@@ -48,20 +48,17 @@ COMPILED = {
     "ebpf": "without the eBPF programs: the package will have no ebpf plane",
     "proxy": "without the compiled relay: the proxy plane will relay in Python",
 }
-"""The planes with a part that is compiled, and what a package is without it."""
+"""The data planes that have compiled code, each with the warning to print if compilation fails."""
 
 
 def get_requires_for_build_wheel(config_settings: Any = None) -> list[str]:
-    """Return what building a wheel needs, and a source distribution or an editable install does not.
-
-    That is a compiler, and what the program needs, which writes its own manual.
-    """
+    """Return the additional requirements of a wheel: a compiler, and Relevo's dependencies to generate the man pages."""
     project = tomllib.loads(Path("pyproject.toml").read_text(encoding="utf-8"))["project"]
     return [*build_meta.get_requires_for_build_wheel(config_settings), COMPILER, *project["dependencies"]]
 
 
 def build_wheel(*arguments: Any, **named: Any) -> Any:
-    """Build a wheel whose files have the same modes whatever the umask is: the same source gives the same bytes."""
+    """Build a wheel whose file modes do not depend on the umask."""
     former = os.umask(0o022)
     try:
         return build_meta.build_wheel(*arguments, **named)
@@ -70,7 +67,7 @@ def build_wheel(*arguments: Any, **named: Any) -> Any:
 
 
 def build_sdist(folder: str, *arguments: Any, **named: Any) -> str:
-    """Build a source distribution; with SOURCE_DATE_EPOCH, times and owners in it are those of the source, not of this build."""
+    """Build a source distribution. With SOURCE_DATE_EPOCH, its times and owners are normalised."""
     name: str = build_meta.build_sdist(folder, *arguments, **named)
     epoch = os.environ.get("SOURCE_DATE_EPOCH")
     if epoch:
@@ -79,24 +76,24 @@ def build_sdist(folder: str, *arguments: Any, **named: Any) -> str:
 
 
 def _settle(archive: Path, epoch: int) -> None:
-    """Write an archive anew, in the order of names."""
+    """Rewrite an archive with sorted members and fixed times, owners and modes."""
     plain = io.BytesIO()
     with tarfile.open(archive) as source, tarfile.open(fileobj=plain, mode="w", format=tarfile.PAX_FORMAT) as target:
         for member in sorted(source.getmembers(), key=lambda member: member.name):
-            member.pax_headers = {}  # they have the time too, with a fraction, and would come before the next line
+            member.pax_headers = {}  # PAX headers contain a fractional time, which would override the next line
             member.mtime, member.uid, member.gid, member.uname, member.gname = epoch, 0, 0, "", ""
             member.mode = 0o755 if member.isdir() or member.mode & 0o100 else 0o644
             target.addfile(member, source.extractfile(member) if member.isfile() else None)
-    # gzip notes a name and a time of its own.
+    # gzip stores its own file name and time.
     with archive.open("wb") as file, gzip.GzipFile("", "wb", fileobj=file, mtime=epoch) as packed:
         packed.write(plain.getvalue())
 
 
 class BuildPy(build_py):
-    """Adds what setuptools does not know; ``tool.setuptools.cmdclass`` names it."""
+    """Adds compiled objects and man pages to the build. ``tool.setuptools.cmdclass`` selects this class."""
 
     def run(self) -> None:
-        """Build the package, then its objects beside the modules that read them, then its manual."""
+        """Build the package, then its compiled objects, then its man pages."""
         super().run()
         if not self.editable_mode:
             for plane, without in COMPILED.items():
@@ -108,13 +105,13 @@ class BuildPy(build_py):
 
 
 def _name_version(module: Path) -> None:
-    """Have the program say which build it is."""
+    """Write the build's version into the package."""
     text = module.read_text(encoding="utf-8")
     module.write_text(re.sub(r"^__version__ = .*$", f'__version__ = "{VERSION}"', text, flags=re.M), encoding="utf-8")
 
 
 def compile_objects(library: Path, plane: str, without: str) -> None:
-    """Have a built package compile the objects of a plane. If one fails, the package has none of them, and the build goes on."""
+    """Compile the objects of a data plane. If one fails, remove all of them and continue the build."""
     objects = library / "relevo" / "planes" / plane / "objects"
     shutil.rmtree(objects, ignore_errors=True)  # of an earlier build
     if run_built(library, "-m", f"relevo.planes.{plane}.build").returncode:
@@ -123,7 +120,7 @@ def compile_objects(library: Path, plane: str, without: str) -> None:
 
 
 def write_manual(library: Path) -> Iterator[tuple[str, list[str]]]:
-    """Have a built package write its manual; yield the files for each folder in which man(1) looks."""
+    """Generate the man pages with the built package. Yield each section's directory and files."""
     folder = library.parent / "man"
     shutil.rmtree(folder, ignore_errors=True)  # of an earlier build, which may have had other commands
     run_built(library, "scripts/man_pages.py", str(folder)).check_returncode()
@@ -132,7 +129,7 @@ def write_manual(library: Path) -> Iterator[tuple[str, list[str]]]:
 
 
 def run_built(library: Path, *arguments: str) -> subprocess.CompletedProcess[bytes]:
-    """Run Python with the package that is being built, and without bytecode, which has the path and time of this build."""
-    # The package comes first, and what the build has installed for it may be in this variable too.
+    """Run Python with the package that is being built. Write no bytecode, which would contain the build's path and time."""
+    # The package comes first. The variable may already contain the build's dependencies.
     path = os.pathsep.join(filter(None, (str(library.resolve()), os.environ.get("PYTHONPATH"))))
     return subprocess.run([sys.executable, "-B", *arguments], check=False, env=os.environ | {"PYTHONPATH": path})

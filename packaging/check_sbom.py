@@ -1,7 +1,7 @@
-"""Checks the list of a release's parts: valid CycloneDX, every part locked, every licence one that we may pass on.
+"""Checks the software bill of materials (SBOM) of a release: valid CycloneDX, locked versions, and permitted licences.
 
-``python packaging/check_sbom.py PARTS.cdx.json LOCKED.txt`` prints a line for each part, or says on standard error what is wrong,
-with exit status 1.
+``python packaging/check_sbom.py SBOM.cdx.json LOCKED.txt`` prints one line per component. It prints errors to standard error and
+then exits with 1.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from pathlib import Path
 from typing import Any, Final
 
 ALLOWED: Final = ("0BSD", "Apache-2.0", "BSD-2-Clause", "BSD-3-Clause", "ISC", "MIT", "PSF-2.0")
-"""Licences that ask for their text and a notice, and for nothing of the program that uses them."""
+"""Permissive licences, which require only their text and a notice."""
 OLD_NAMES: Final = {
     "License :: OSI Approved :: MIT License": "MIT",
     "License :: OSI Approved :: Apache Software License": "Apache-2.0",
     "License :: OSI Approved :: BSD License": "BSD-3-Clause",
     "License :: OSI Approved :: ISC License (ISCL)": "ISC",
 }
-"""How packages named their licence before SPDX."""
+"""Licence classifiers that predate SPDX identifiers."""
 
 
 def licences(component: dict[str, Any]) -> list[str]:
-    """Return what a part says of its licence; an SPDX expression where there is one."""
+    """Return the licences that a component declares, as SPDX expressions where possible."""
     names = []
     for entry in component.get("licenses", []):
         name = entry.get("expression") or entry["license"].get("id") or entry["license"].get("name", "")
@@ -33,9 +33,9 @@ def licences(component: dict[str, Any]) -> list[str]:
 
 
 def allowed(expression: str) -> bool:
-    """Whether an SPDX expression leaves a choice that is allowed: one of ``A OR B``, all of ``A AND B``.
+    """Return whether an SPDX expression is allowed: one licence of ``A OR B``, or all of ``A AND B``.
 
-    An expression with both operators is never allowed here: a person has to read it, and to decide.
+    An expression with both operators is rejected, because it needs a manual review.
     """
     parts = re.split(r"\s+(AND|OR)\s+", expression.strip("() "))
     names, operators = parts[::2], set(parts[1::2])
@@ -43,7 +43,7 @@ def allowed(expression: str) -> bool:
 
 
 def problems(parts: dict[str, Any], locked: str) -> list[str]:
-    """Return what is wrong with a list of parts."""
+    """Return the errors in an SBOM."""
     versions = {_spelled(name): version for name, version in re.findall(r"^([\w.-]+)==(\S+)", locked, re.M)}
     wrong = []
     listed = set()
@@ -59,13 +59,13 @@ def problems(parts: dict[str, Any], locked: str) -> list[str]:
 
 
 def _spelled(name: str) -> str:
-    """Return a package's name in one spelling: pip takes ``Some_Part`` and ``some-part`` for the same."""
+    """Normalise a package name, because pip treats ``Some_Name`` and ``some-name`` as equal."""
     return name.lower().replace("_", "-")
 
 
 def main(parts_file: str, locked_file: str) -> int:
     """Check and print; return the exit status."""
-    # Only the environment that builds releases has it, and the tests load this module too.
+    # Imported late: only the release environment has this library, and the tests also load this module.
     from cyclonedx.schema import SchemaVersion
     from cyclonedx.validation.json import JsonStrictValidator
 
@@ -73,9 +73,9 @@ def main(parts_file: str, locked_file: str) -> int:
     parts = json.loads(text)
     wrong = problems(parts, Path(locked_file).read_text(encoding="utf-8"))
     invalid = JsonStrictValidator(SchemaVersion.V1_6).validate_str(text)
-    wrong += [f"no valid CycloneDX: {invalid}"] if invalid is not None else []
+    wrong += [f"invalid CycloneDX: {invalid}"] if invalid is not None else []
     for problem in wrong:
-        print(f"parts: {problem}", file=sys.stderr)  # noqa: T201
+        print(f"sbom: {problem}", file=sys.stderr)  # noqa: T201
     for part in sorted(parts.get("components", []), key=lambda part: str(part["name"])):
         print(f"{part['name']} {part.get('version')}: {', '.join(licences(part))}")  # noqa: T201
     return 1 if wrong else 0

@@ -1,4 +1,4 @@
-"""The version of a build, which is another one for each commit.
+"""Derives the version of a build from its commit.
 
 ::
 
@@ -6,11 +6,11 @@
     1700000000 0123abcd4567… main           0.2.0.dev20231114221320+g0123abcd
                                             0.2.0.dev0
 
-``relevo/__init__.py`` names the release that is being made; the first commit after a release names the next one. So commits sort
-between releases. Debian writes ``~dev``, which comes before nothing at all (``packaging/deb``).
+``relevo/__init__.py`` names the next release, and the first commit after a release increments it, so commits sort between
+releases. ``packaging/deb`` writes ``~dev``, which Debian sorts before the release.
 
-What a build knows of its commit depends on where the source comes from. A checkout asks git. An archive of git has it in the file
-``revision`` (gitattributes(5), "export-subst"). A source distribution has the version itself, in ``PKG-INFO``.
+In a checkout, git provides the commit. A git archive has it in the file ``revision`` (gitattributes(5), "export-subst"). A source
+distribution has the version in ``PKG-INFO``.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ HERE: Final = Path(__file__).parent
 NEXT: Final = re.findall(
     r'^__version__ = "(.+?)\.dev0"', (HERE.parent / "src/relevo/__init__.py").read_text(encoding="utf-8"), re.M
 )[0]
-"""The release that is being made."""
+"""The version of the next release."""
 
 
 def version_of(revision: str) -> str:
     """Return the version for the time, name and references of a commit; without them that of an unknown build."""
-    # Git abbreviates a name to another length in each clone, so that it comes whole and is cut here.
+    # The length of git's abbreviated hash varies between clones, so the full hash is truncated here.
     commit = re.fullmatch(r"(\d+) ([0-9a-f]{8})[0-9a-f]* ?(.*)", revision.strip())
     if commit is None:
         return f"{NEXT}.dev0"
@@ -41,15 +41,15 @@ def version_of(revision: str) -> str:
 
 
 def revision() -> str:
-    """Return time, name and references of the commit that is built; empty if nobody knows."""
+    """Return the time, hash and references of the commit that is built, or an empty string if they are unknown."""
     text = (HERE / "revision").read_text(encoding="utf-8")
-    if not text.startswith("$"):  # git has put the commit in the place of "$Format:…$"
+    if not text.startswith("$"):  # git has replaced "$Format:…$" with the commit
         return text
     command = ["git", "-C", str(HERE), "log", "-1", "--format=%ct %H %D"]
     try:
         return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError) as error:
-        print(f"build: called {NEXT}.dev0, because git does not name the commit: {error}", file=sys.stderr)  # noqa: T201
+        print(f"build: using version {NEXT}.dev0, because git cannot identify the commit: {error}", file=sys.stderr)  # noqa: T201
         return ""
 
 

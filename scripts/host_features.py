@@ -1,7 +1,7 @@
-"""What a host may have, and whether each data plane works beside it. The measure is IPVS.
+"""Host features, and whether each data plane works with them. IPVS is the reference.
 
-``docs/reference/host-compatibility.md`` is generated from this table, and ``tests/conformance/host_setups.py`` builds each of these hosts and holds
-every plane to its entry. Where a plane lacks something, ``relevo.planes.host_compatibility`` tells the administrator.
+``docs/reference/host-compatibility.md`` is generated from this table. ``tests/conformance/host_setups.py`` builds each host and
+tests every data plane against its entry. ``relevo.planes.host_compatibility`` warns about unsupported combinations.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ class Way(enum.StrEnum):
     """How a plane serves clients on such a host."""
 
     WORKS = "works"
-    KERNEL = "works, through the kernel"
-    """The packets that matter take the way through the kernel's stack, and all others the fast one."""
-    LACKS = "does not"
+    KERNEL = "works, via the kernel stack"
+    """The affected packets pass through the kernel's network stack, and all others take the fast path."""
+    LACKS = "not supported"
 
 
 class Feature(msgspec.Struct, frozen=True):
-    """Something that a host has; ``key`` names its test. A plane works beside it unless the entry says otherwise."""
+    """A feature of a host; ``key`` names its test. By default, every data plane works with it."""
 
     key: str
     text: str
@@ -30,69 +30,69 @@ class Feature(msgspec.Struct, frozen=True):
     ebpf: Way = Way.WORKS
     proxy: Way = Way.WORKS
     filters: bool = False
-    """Whether the ebpf plane needs its program behind the host's filters for it: before Linux 6.4 it has none."""
+    """Whether the ebpf data plane needs its netfilter program for this feature, which requires Linux 6.4."""
 
 
 FEATURES: Final = (
     # Firewalls
     Feature("input-ban", "a firewall that bans clients, in `input`", ebpf=Way.KERNEL, filters=True),
-    Feature("prerouting-ban", "the same in `prerouting`", ebpf=Way.KERNEL, filters=True),
+    Feature("prerouting-ban", "a firewall that bans clients, in `prerouting`", ebpf=Way.KERNEL, filters=True),
     Feature("allow-list", "a firewall that drops all but some clients", ebpf=Way.KERNEL, filters=True),
-    Feature("rate-limit", "a limit for new connections", ebpf=Way.KERNEL, filters=True),
-    Feature("queue", "a program that decides on new connections (NFQUEUE)", ebpf=Way.KERNEL, filters=True),
-    Feature("queue-holds", "such a program, which holds a packet for seconds", ebpf=Way.KERNEL, filters=True),
-    Feature("queue-dies", "such a program, which dies, with and without `--queue-bypass`", ebpf=Way.KERNEL, filters=True),
+    Feature("rate-limit", "a firewall rate limit for new connections", ebpf=Way.KERNEL, filters=True),
+    Feature("queue", "a user-space filter for new connections (NFQUEUE)", ebpf=Way.KERNEL, filters=True),
+    Feature("queue-holds", "an NFQUEUE program that delays a packet for seconds", ebpf=Way.KERNEL, filters=True),
+    Feature("queue-dies", "an NFQUEUE program that exits, with and without `--queue-bypass`", ebpf=Way.KERNEL, filters=True),
     Feature("reject", "a firewall that rejects clients with a reset", ebpf=Way.KERNEL, filters=True),
     Feature("redirect", "a rule that sends some clients to another port (`REDIRECT`)", ebpf=Way.KERNEL, filters=True),
-    Feature("notrack", "a firewall that tracks all but the service (`NOTRACK`)", ebpf=Way.KERNEL, filters=True),
-    Feature("red-hat", "Red Hat's defaults: zones, states, `rp_filter` 1 at each interface", ebpf=Way.KERNEL, filters=True),
+    Feature("notrack", "connection tracking for everything except the service (`NOTRACK`)", ebpf=Way.KERNEL, filters=True),
+    Feature("red-hat", "Red Hat's defaults: firewall zones, connection states, and `rp_filter` 1 on each interface", ebpf=Way.KERNEL, filters=True),
     Feature("docker", "Docker's rules, with one for the servers in `DOCKER-USER`"),
     Feature("flow-ban", "a ban of a client whose UDP flow is open", ebpf=Way.KERNEL, filters=True),
     Feature("route-ban", "a ban by a route (`blackhole`, with `rp_filter`)", ebpf=Way.KERNEL, filters=True),
-    Feature("large-datagrams", "a firewall, and first datagrams in fragments", ebpf=Way.KERNEL),
-    Feature("refusals", "a firewall that forwards nothing, and clients to refuse"),
+    Feature("large-datagrams", "a firewall, and UDP flows whose first datagram is fragmented", ebpf=Way.KERNEL),
+    Feature("refusals", "a firewall that drops all forwarded packets, when the service must reject a client"),
     Feature("masquerade", "source NAT towards the servers (MASQUERADE)", ebpf=Way.LACKS),
-    Feature("forward-ban", "rules in `forward` for servers' answers", ebpf=Way.LACKS, proxy=Way.LACKS),
+    Feature("forward-ban", "rules in `forward` that filter the servers' replies", ebpf=Way.LACKS, proxy=Way.LACKS),
     Feature(
-        "marks-of-nftables", "services by firewall marks of nftables or iptables", ebpf=Way.KERNEL, proxy=Way.LACKS, filters=True
+        "marks-of-nftables", "`fwmark` services with marks set by nftables or iptables", ebpf=Way.KERNEL, proxy=Way.LACKS, filters=True
     ),
-    Feature("marks-of-tc", "services by firewall marks of `tc`", ebpf=Way.KERNEL, proxy=Way.LACKS),
+    Feature("marks-of-tc", "`fwmark` services with marks set by `tc`", ebpf=Way.KERNEL, proxy=Way.LACKS),
     # Traffic control
-    Feature("tc-ingress", "filters of `tc` at ingress that police or shape clients", ebpf=Way.LACKS),
-    Feature("tc-egress", "a queue of `tc` that shapes what servers are sent"),
+    Feature("tc-ingress", "`tc` ingress filters that police or shape clients", ebpf=Way.LACKS),
+    Feature("tc-egress", "a `tc` qdisc that shapes the traffic to the servers"),
     # Routing
-    Feature("no-forwarding", "forwarding is off, and servers are reached by NAT", ipvs=Way.LACKS),
-    Feature("strict-sources", "packets must come in by the interface that leads back (`rp_filter` 1)"),
+    Feature("no-forwarding", "IP forwarding disabled, with NAT servers", ipvs=Way.LACKS),
+    Feature("strict-sources", "strict reverse-path filtering (`rp_filter` 1)"),
     Feature("source-rules", "two uplinks, chosen by source address (`ip rule from`)"),
-    Feature("mark-rules", "two uplinks, chosen by marks of servers' answers (`ip rule fwmark`)", ebpf=Way.LACKS, proxy=Way.LACKS),
+    Feature("mark-rules", "two uplinks, chosen by marks on the servers' replies (`ip rule fwmark`)", ebpf=Way.LACKS, proxy=Way.LACKS),
     # VPNs
     Feature("ipsec-to-clients", "IPsec policies for clients", ebpf=Way.KERNEL),
     Feature("ipsec-to-servers", "IPsec policies for servers", ipvs=Way.LACKS, ebpf=Way.KERNEL),
-    Feature("vpn-by-routes", "an IPsec policy for every address, of a VPN by routes (VTI)"),
-    Feature("vpn-to-servers", "servers behind a VPN without Ethernet (WireGuard, tun, PPP)"),
-    Feature("vpn-to-clients", "clients behind such a VPN"),
+    Feature("vpn-by-routes", "the catch-all IPsec policy of a route-based VPN (VTI)"),
+    Feature("vpn-to-servers", "servers behind a layer-3 VPN interface (WireGuard, tun, PPP)"),
+    Feature("vpn-to-clients", "clients behind a layer-3 VPN interface"),
     # Interfaces
-    Feature("new-interfaces", "interfaces that are made anew under open connections", filters=True),
+    Feature("new-interfaces", "interfaces that are recreated while connections are open", filters=True),
     Feature("vlan", "clients in a VLAN"),
-    Feature("bond", "clients at a bond whose active port changes"),
+    Feature("bond", "clients behind a bond whose active port changes"),
     Feature("vxlan", "servers in a VXLAN"),
     Feature("vrf", "clients and servers in a VRF", ipvs=Way.LACKS, ebpf=Way.LACKS, proxy=Way.LACKS),
-    Feature("vrf-beside", "a VRF of other interfaces, as for management"),
-    Feature("priority-tags", "frames with a priority and no VLAN (802.1p)"),
+    Feature("vrf-beside", "a VRF for other interfaces, such as a management VRF"),
+    Feature("priority-tags", "priority-tagged frames without a VLAN (802.1p)"),
     Feature("bridge", "clients behind a bridge of this host"),
-    Feature("macvlan", "a virtual address on a macvlan, as with `use_vmac`"),
-    Feature("other-programs", "another eBPF program at the same interface, which was there first"),
+    Feature("macvlan", "a VIP on a macvlan, as with `use_vmac`"),
+    Feature("other-programs", "another eBPF program already attached to the interface"),
     # Clients and servers on the director
-    Feature("own-clients", "programs on the director use the virtual address"),
-    Feature("own-server", "a real server on the director"),
-    Feature("own-server-cookies", "the same while SYN cookies are sent"),
-    Feature("own-server-secondary", "such a server at a secondary address"),
-    Feature("own-server-ipv6", "such a server for an IPv6 address of VRRP"),
-    Feature("own-server-tcpdump", "such a server beside a packet socket for all frames (tcpdump)"),
-    Feature("own-server-dhcp", "such a server beside a packet socket for IP alone (some DHCP clients)", ebpf=Way.LACKS),
+    Feature("own-clients", "local programs that connect to the VIP"),
+    Feature("own-server", "a real server on the load balancer node"),
+    Feature("own-server-cookies", "a local real server that sends SYN cookies"),
+    Feature("own-server-secondary", "a local real server on a secondary address"),
+    Feature("own-server-ipv6", "a local real server for an IPv6 VIP"),
+    Feature("own-server-tcpdump", "a local real server, and a packet socket for all frames (tcpdump)"),
+    Feature("own-server-dhcp", "a local real server, and a packet socket for IP only (some DHCP clients)", ebpf=Way.LACKS),
     # Ports, packet sizes and protocols
     Feature("shared-ports", "a client that uses one port for two services with a common server"),
     Feature("narrow-servers", "a smaller MTU towards the servers"),
-    Feature("narrow-clients", "a smaller MTU towards the clients (PPPoE), which they do not know"),
-    Feature("passive-ftp", "passive FTP by DR, with persistence", proxy=Way.LACKS),
+    Feature("narrow-clients", "a smaller MTU towards the clients (PPPoE) that the clients are unaware of"),
+    Feature("passive-ftp", "passive FTP with DR and persistence", proxy=Way.LACKS),
 )

@@ -1,6 +1,6 @@
-"""Writes the pages for man(1): ``python scripts/man_pages.py FOLDER``. A build of the package does, with the program that it has built.
+"""Generates the man pages: ``python scripts/man_pages.py DIRECTORY``. The package build runs it.
 
-A text is written once, where the program uses it: the help of a command, the row of a keyword. To correct a page, correct that.
+The texts come from the command help and the keyword descriptions, so correct them there.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from relevo.config.language.reference import Entry, blocks
 from relevo.config.language.reference import entry as entry_of
 from relevo.config.language.registry import Standing
 
-# 2 and 4 to 6 are the statuses of `keepalived -t`: scripts that check a file before a reload know them.
+# 2 and 4 to 6 are the statuses of `keepalived -t`, on which existing scripts rely.
 STATUSES = (
     (0, "Success."),
-    (1, "It failed, or no daemon answers. relevo diff, fmt --check and cluster status: there is a difference."),
-    (2, "Wrong usage, or a missing argument in the configuration. relevo diff: a file cannot be read."),
-    (3, "relevo status: something is wrong, and clients do not feel it. With --plugin, 0 to 3 are those of monitoring plugins."),
-    (4, "The configuration cannot run, or cannot be read. relevo status: clients feel what is wrong."),
-    (5, "The configuration has findings."),
-    (6, "The configuration has findings about security. relevo run: it cannot be read."),
+    (1, "The command failed, or the daemon is unreachable. relevo diff, fmt --check and cluster status: there is a difference."),
+    (2, "Invalid usage, or a missing argument in the configuration. relevo diff: a file cannot be read."),
+    (3, "relevo status: there are warnings, but traffic is not affected. With --plugin, 0 to 3 follow the Nagios convention."),
+    (4, "The configuration is unusable or unreadable. relevo status: a critical problem affects traffic."),
+    (5, "The configuration has warnings or errors."),
+    (6, "The configuration has security errors. relevo run: the configuration cannot be read."),
 )
-STANDINGS = {Standing.NO_EFFECT: "accepted, no effect here", Standing.LATER: "not supported"}
+STANDINGS = {Standing.NO_EFFECT: "accepted without effect", Standing.LATER: "not supported"}
 
 
 def roff(text: str) -> str:
@@ -44,7 +44,7 @@ def roff(text: str) -> str:
         ("…", "..."), ("²", "\\[S2]"), ("¹", "\\[S1]"), ("³", "\\[S3]"), ("µ", "\\[mc]"), ("→", "\\[->]"), ("×", "\\[mu]"),
     ):  # fmt: skip
         text = text.replace(character, name)
-    return "\\&" + text if text.startswith(".") else text  # a dot at the beginning of a line makes a request of it
+    return "\\&" + text if text.startswith(".") else text  # a leading dot would make the line a roff request
 
 
 # -- commands ---------------------------------------------------------------------------------------------------------
@@ -75,7 +75,7 @@ def usage(name: str, command: click.Command) -> str:
 
 
 def paragraphs(command: click.Command) -> list[str]:
-    """Return what the help says, a paragraph each; lines of one that are laid out stay."""
+    """Return the paragraphs of a command's help."""
     return [paragraph for paragraph in inspect.cleandoc(command.help or "").split("\n\n") if paragraph]
 
 
@@ -113,9 +113,9 @@ def command_manual(title: str, name: str, command: click.Command) -> str:
 
 
 def head(title: str, summary: str) -> str:
-    """Return the beginning of a page. whatis(1) and apropos(1) show ``summary``, from the section NAME."""
+    """Return the header of a page. whatis(1) and apropos(1) show ``summary``, from the NAME section."""
     summary = summary[:1].lower() + summary[1:]
-    # The field for a date is empty, because the same commit gives the same bytes on any day.
+    # The date field is empty to keep the build reproducible.
     return (
         f'.TH {roff(title.upper())} 8 "" "Relevo {__version__}" "System administration"\n'
         f".SH NAME\n{roff(title)} \\- {roff(' '.join(summary.split()))}\n"
@@ -123,7 +123,7 @@ def head(title: str, summary: str) -> str:
 
 
 def has_columns(paragraph: str) -> bool:
-    """Return whether the lines of a paragraph must stay as they are: it has columns, or a ``\\b`` tells click so."""
+    """Return whether a paragraph is preformatted: it has columns, or click's ``\\b`` marker."""
     return "\b" in paragraph or re.search(r"\w {2,}\w", paragraph) is not None
 
 
@@ -142,13 +142,13 @@ def overview() -> str:
         head("relevo", "high-availability load balancing from keepalived.conf")
         + ".SH SYNOPSIS\n.B relevo\nCOMMAND [OPTIONS] [ARGUMENTS]\n.SH DESCRIPTION\n"
         + roff(
-            "Two or more directors share virtual addresses by VRRP; the active one spreads connections over real servers, checks "
-            "their health, and mails the administrator. The configuration is that of keepalived."
+            "Nodes share virtual IPs with VRRP. The master balances TCP and UDP connections across real servers, health-checks "
+            "them, and sends alerts. Relevo reads keepalived's configuration file unchanged."
         )
         + f"\n.SH COMMANDS\n{rows}.SH EXIT STATUS\n{statuses}"
         + ".SH FILES\n.TP\n.I /etc/keepalived/keepalived.conf\nThe configuration.\n.TP\n.I /run/relevo/control.sock\n"
-        + "The control socket, mode 0600.\n.TP\n.I /var/lib/relevo\nAlerts that wait, and what\n.B relevo server \\-\\-keep\nsaid.\n"
-        + ".SH SIGNALS\n.TP\n.B SIGHUP\nReads the configuration again.\n.TP\n.B SIGTERM\nHands over and stops; connections are kept for\n"
+        + "The control socket, mode 0600.\n.TP\n.I /var/lib/relevo\nQueued alerts, events, and the overrides of\n.BR \"relevo server \\-\\-keep\" .\n"
+        + ".SH SIGNALS\n.TP\n.B SIGHUP\nReloads the configuration.\n.TP\n.B SIGTERM\nReleases the VIPs and stops; connections are kept for\n"
         + "the next daemon.\n.TP\n.B SIGUSR1, SIGUSR2\nWrite the state, or the counters, into the run directory.\n"
         + ".SH SEE ALSO\n.BR relevo.conf (5),\n.BR relevo\\-keepalived (8),\n.BR relevo\\-ipvsadm (8)\n"
     )
@@ -163,12 +163,12 @@ relevo.conf \- configuration of Relevo, in the language of keepalived.conf(5)
 .BR relevo (8)
 reads
 .I /etc/keepalived/keepalived.conf
-as it stands. This page lists every keyword of each block: its argument, what it means, its default.
+unchanged. This page lists the keywords of each block, with their arguments, meanings and defaults.
 A keyword that is marked
-.I accepted, no effect here
-needs none, and one that is
+.I accepted without effect
+or
 .I not supported
-is read and checked, and has no effect.
+is parsed and validated, but does nothing.
 .PP
 A keyword and its values are one line; a block is in braces.
 .B #
@@ -184,11 +184,11 @@ or
 .B false
 or
 .BR no ;
-without a value it is on. Times are in seconds, with a fraction if wanted.
+without a value it is on. Times are in seconds, and may have a fraction.
 .SS Files and definitions
 .TP
 .BI include \ PATTERN
-Reads other files, relative to the folder of this one.
+Reads other files, relative to the directory of the current file.
 .B includer
 fails if one cannot be read,
 .B includem
@@ -201,19 +201,19 @@ if an alternative in braces matches none,
 for each of these reasons.
 .TP
 .BI @ ID \ LINE
-The line counts only where
+The line applies only if
 .B relevo \-i
 .I ID
 is given, by default the host's name up to the first dot;
 .BI @^ ID
-where it is not.
+applies otherwise.
 .TP
 .BI $ NAME = VALUE
 Defines a name;
 .BI ${ NAME }
 stands for its value. A backslash at the end of a line continues a definition on the next one.
 .B ${_PWD}
-is the folder of the file,
+is the directory of the file,
 .B ${_INSTANCE}
 the name of the daemon,
 .B ${_ENV\ NAME}
@@ -241,7 +241,7 @@ def configuration() -> str:
         for keyword in block.keywords:
             out.append(manual_entry(entry_of(block, keyword)))
     see = ".BR relevo (8),\n.BR keepalived.conf (5)\n"
-    out.append(".SH SEE ALSO\n" + see + ".PP\n.B relevo explain\n.I KEYWORD\nsays the same about one keyword.\n")
+    out.append(".SH SEE ALSO\n" + see + ".PP\n.B relevo explain\n.I KEYWORD\nprints the entry of one keyword.\n")
     return "".join(out)
 
 
@@ -259,7 +259,7 @@ def manual_entry(entry: Entry) -> str:
 
 
 def main(folder: str) -> None:
-    """Write every page into the folder of its section: ``man5`` or ``man8``."""
+    """Write every page into the directory of its section: ``man5`` or ``man8``."""
     for name, text in manuals().items():
         file = Path(folder, f"man{name[-1]}", name)
         file.parent.mkdir(parents=True, exist_ok=True)

@@ -1,7 +1,7 @@
-"""The pages of docs/reference about commands, metrics and the API, from the code.
+"""Generates the reference pages for commands, problems, metrics and the API.
 
-A text is written once, where the program uses it: the help of a command, the HELP line of a metric, the document of the API.
-To correct a page, correct that, and run ``make docs``. ``scripts/reference`` decides which file each page becomes.
+The texts come from the command help, the problem kinds, the metric HELP lines and the OpenAPI document. Correct them there, and
+run ``make docs``. ``scripts/reference`` maps the pages to files.
 """
 
 from __future__ import annotations
@@ -15,9 +15,11 @@ from man_pages import IPVSADM, KEEPALIVED, STATUSES, commands, has_columns, opti
 
 from relevo import __version__
 from relevo.cli.commands import COMMANDS
+from relevo.model.problems import Kind
 from relevo.observe.drop_reasons import MEANINGS
 from relevo.observe.snapshot import Snapshot
 from relevo.web import openapi
+from relevo.web.docstrings import descriptions
 from relevo.web.metrics import exposition
 
 
@@ -30,7 +32,7 @@ def table(heads: str, rows: Iterable[Iterable[str]]) -> str:
 
 
 def cell(text: str) -> str:
-    """Return a text as a cell of a table has it."""
+    """Escape a text for a table cell."""
     return " ".join(text.split()).replace("|", "\\|")
 
 
@@ -38,7 +40,10 @@ def cell(text: str) -> str:
 
 COMMANDS_HEAD = """# Commands
 
-Results go to standard output, all else to standard error. `-j` prints JSON, `NO_COLOR` turns colours off.
+Results go to standard output, and diagnostics to standard error. `-j` prints JSON, and `NO_COLOR` disables colours.
+
+Scripts can rely on the commands, flags, exit statuses and JSON keys in every later release. The wording of the text output may change,
+except for the line `all is well`. Relevo has no public Python API.
 
 """
 
@@ -47,14 +52,14 @@ def command_page() -> str:
     """Return the page of commands."""
     page = COMMANDS_HEAD
     page += table(
-        "command, what it does", ((f"[`relevo {name}`](#relevo-{name})", does) for name, (_, _, does) in COMMANDS.items())
+        "command, description", ((f"[`relevo {name}`](#relevo-{name})", does) for name, (_, _, does) in COMMANDS.items())
     )
     page += "\n" + table("exit status, meaning", ((str(number), meaning) for number, meaning in STATUSES))
     for name, command in commands():
         page += f"\n## {name}\n\n    {usage(name, command)}\n\n"
         page += "\n\n".join(map(to_markdown, paragraphs(command))) + "\n\n"
         page += table("option, meaning", ((f"`{option}`", meaning) for option, meaning in options(name, command)))
-    # Its first line names the version, which would make another page of each release.
+    # The first line contains the version, which would change the page with every release.
     keepalived = KEEPALIVED.replace(f" {__version__}", "")
     for name, usage_text in (("relevo-ipvsadm", IPVSADM), ("relevo-keepalived", keepalived)):
         page += f"\n## {name}\n\n```\n{usage_text.strip()}\n```\n"
@@ -68,18 +73,43 @@ def to_markdown(paragraph: str) -> str:
     return " ".join(paragraph.split())
 
 
+# -- problems ----------------------------------------------------------------------------------------------------------
+
+PROBLEMS_HEAD = """# Problems
+
+A problem is a fault that lasts until its cause is fixed. `relevo status --problems` prints each one as a level, a subject, the message
+below and a reason. A `critical` problem affects traffic, and a `warning` does not. The kind appears in JSON and as the label `kind` of
+the metric `relevo_problem`, and never changes. [Troubleshooting](../guides/troubleshooting.md) is organised by symptom.
+
+"""
+
+
+def problem_page() -> str:
+    """Return the page of problem kinds. A kind's docstring gives the cause, followed by the action if the kind has no advice."""
+    docstrings = descriptions([Kind])[Kind.__name__]
+    rows = []
+    for kind in sorted(Kind):
+        cause, _, action = docstrings[kind].partition(". ")
+        if kind.advice:
+            action = f"{kind.advice[0].upper()}{kind.advice[1:]}. {action}"
+        assert cause and action, f"the problem kind {kind} needs a cause and an action"
+        rows.append((f"`{kind}`", f"… {kind.sentence}", cause.removesuffix(".") + ".", action))
+    return PROBLEMS_HEAD + table("kind, message, cause, action", rows)
+
+
 # -- metrics -----------------------------------------------------------------------------------------------------------
 
 METRICS_HEAD = """# Metrics
 
-`/metrics` of the [web block](keywords.md#web) has them in Prometheus's text format. [Alert rules](../../packaging/monitoring/alerts.yml) and a
-[board for Grafana](../../packaging/monitoring/grafana.json) use them. The names of keepalived's exporters are there with `keepalived_metrics`.
+The [web block](keywords.md#web) serves these metrics at `/metrics` in the Prometheus text format. The
+[alert rules](../../packaging/monitoring/alerts.yml) and the [Grafana dashboard](../../packaging/monitoring/grafana.json) use them.
+`keepalived_metrics` adds the metric names of the keepalived exporters.
 
 """
 
 
 def metric_page() -> str:
-    """Return the page of metrics, from what a node with one of everything exports: only a sample has the labels of a metric."""
+    """Return the metrics page. It uses a snapshot with one of every object, because only samples have labels."""
     exported = exposition(sample_of(Snapshot), keepalived=True).decode()
     kinds = dict(re.findall(r"^# TYPE (\S+) (\w+)$", exported, re.MULTILINE))
     labels = {name: re.findall(r'(\w+)="', values) for name, values in re.findall(r"^(\w+){(.*)} ", exported, re.MULTILINE)}
@@ -88,7 +118,7 @@ def metric_page() -> str:
         for name, meaning in re.findall(r"^# HELP (\S+) (.*)$", exported, re.MULTILINE)
     ]
     reasons = table("reason, packets", [(f"`{reason}`", meaning) for reason, meaning in MEANINGS.items()])
-    packets = "\n## Reasons of `relevo_plane_packets_total`\n\nThe eBPF plane counts these.\n\n"
+    packets = "\n## Reasons of `relevo_plane_packets_total`\n\nThe eBPF data plane counts packets by these reasons.\n\n"
     return METRICS_HEAD + table("metric, kind, labels, meaning", rows) + packets + reasons
 
 
@@ -124,32 +154,32 @@ def sample_of(kind: Any) -> Any:
 
 API_HEAD = """# HTTP API
 
-The [web block](keywords.md#web) says where it listens, and who may do what: `GET` reads, and needs the `read_token` where there is
-one; `POST` changes something, and needs the `write_token`. Send it as `Authorization: Bearer TOKEN`. `/api/v1/openapi.json` describes
-all of it for programs, with every field of the answers.
+The [web block](keywords.md#web) configures the listen address and the tokens. `GET` requests need the `read_token` if one is set, and
+`POST` requests need the `write_token`. Send the token as `Authorization: Bearer TOKEN`. `/api/v1/openapi.json` is the OpenAPI document,
+which describes every field of the responses. Relevo has no public Python API, so use this one or the JSON output of the commands.
 
-    api=https://lb1.example.com:9112/api/v1
+    api=https://lb1.example.com:9165/api/v1
     curl -s $api/summary
     curl -s --unix-socket /run/relevo/web.sock http://relevo/api/v1/summary
     curl -s -H "Authorization: Bearer $TOKEN" -d '{"service": "all", "server": "10.0.0.1", "mode": "drain"}' $api/server
 """
 PAGINATION = """
-## Pages
+## Pagination
 
-`total` counts what matches on all pages. As long as `next` is not empty, there is another page: ask again with it as `after`. Lists are in
-the order of names, so that nothing is missed when servers come and go.
+`total` is the number of matches on all pages. If `next` is not empty, pass it as `after` to get the next page. Lists are sorted by name,
+so no entry is missed when servers are added or removed between requests.
 
     curl -sG $api/servers -d state=DOWN -d limit=500
     curl -sG $api/servers -d state=DOWN -d limit=500 --data-urlencode "after=TCP 192.0.2.80:80 10.0.0.9:80"
 
-## What has not changed
+## Conditional requests
 
-`/summary`, `/services`, `/servers` and `/openapi.json` have an `ETag`. Send it back as `If-None-Match`: until something else is to be told,
-the status is 304, without a body. With `counters` that is rarely so. Other answers have a time or counters in them, and no `ETag`.
+`/summary`, `/services`, `/servers` and `/openapi.json` return an `ETag`. If you send it as `If-None-Match` and the response is unchanged,
+the status is 304 without a body. That is rare with `counters`. Other responses contain times or counters, and have no `ETag`.
 
     curl -s --etag-save tag --etag-compare tag $api/servers?state=DOWN
 
-To hear of changes at once, read `/events/stream`, or ask `/events` with `after` and `wait_s`.
+To receive changes immediately, read `/events/stream`, or long-poll `/events` with `after` and `wait_s`.
 """
 
 
@@ -166,12 +196,12 @@ def api_page() -> str:
             rows.append((method.upper(), f"`{path}`", operation["summary"], ", ".join(f"`{name}`" for name, _, _ in arguments)))
             for argument in arguments:
                 users.setdefault(argument, []).append(f"`{path.removeprefix('/api/v1')}`")
-        page += f"\n## {group['name']}\n\n" + table("method, path, what it does, arguments", rows)
-    page += PAGINATION + "\n## Statuses\n\nAn error has its reason in `error`.\n\n"
+        page += f"\n## {group['name']}\n\n" + table("method, path, description, arguments", rows)
+    page += PAGINATION + "\n## Status codes\n\nAn error response has its reason in the field `error`.\n\n"
     page += table("status, meaning", ((status, response["description"]) for status, response in responses.items()))
     page += "\n## Arguments\n\n`GET` takes them from the query, `POST` from a JSON object.\n\n"
     listed = ((f"`{name}`", ", ".join(paths), values, meaning) for (name, values, meaning), paths in sorted(users.items()))
-    return page + table("argument, of, values, meaning", listed)
+    return page + table("argument, paths, values, meaning", listed)
 
 
 def operations(document: dict[str, Any], group: str) -> Iterator[tuple[str, str, dict[str, Any]]]:

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Debian's packages ask here before they start or stop a service (/usr/share/doc/init-system-helpers/README.policy-rc.d.gz): while Relevo
-# has keepalived's name, the package keepalived may be installed, upgraded and removed beside it.
+# Debian packages call this before they start or stop a service (/usr/share/doc/init-system-helpers/README.policy-rc.d.gz). While
+# keepalived.service is an alias of Relevo, the keepalived package can be installed, upgraded or removed without stopping Relevo.
 case " $* " in
     *" keepalived "* | *" keepalived.service "*)
         case $(readlink /etc/systemd/system/keepalived.service) in

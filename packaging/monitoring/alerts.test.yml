@@ -21,13 +21,13 @@ tests:
         alertname: RelevoNoMaster
         exp_alerts:
           - exp_labels: {severity: critical, vrrp_instance: VI_1, address: 192.0.2.1/24, cluster: x}
-            exp_annotations: {summary: "VI_1 has no master: nobody is known to have 192.0.2.1/24"}
+            exp_annotations: {summary: "VI_1 has no master: no node is known to hold 192.0.2.1/24"}
       - eval_time: 4m
         alertname: RelevoTwoMasters
         exp_alerts:
           - exp_labels: {severity: critical, vrrp_instance: VI_1, address: 192.0.2.1/24, cluster: x}
-            exp_annotations: {summary: "VI_1 has two masters with 192.0.2.1/24: they do not hear each other"}
-  # Both directors die. Elsewhere a reload removes an instance, and a backup has a master that is no Relevo.
+            exp_annotations: {summary: "VI_1 has a split brain: two masters hold 192.0.2.1/24"}
+  # Both nodes fail. In other clusters a reload removes an instance, and a backup has a master that is not Relevo.
   - interval: 10s
     input_series:
       - {series: 'relevo_vrrp_master_known{vrrp_instance="VI_1", address="192.0.2.1/24", job="relevo", instance="a"}', values: 1x6 stale}
@@ -43,14 +43,14 @@ tests:
         alertname: RelevoNoMaster
         exp_alerts:
           - exp_labels: {severity: critical, vrrp_instance: VI_1, address: 192.0.2.1/24}
-            exp_annotations: {summary: "VI_1 has no master: nobody is known to have 192.0.2.1/24"}
+            exp_annotations: {summary: "VI_1 has no master: no node is known to hold 192.0.2.1/24"}
       - eval_time: 2h
         alertname: RelevoDown
         exp_alerts:
           - exp_labels: {severity: warning, job: relevo, instance: a}
-            exp_annotations: {summary: "a does not answer: if another director fails, nobody takes over"}
+            exp_annotations: {summary: "a is unreachable, so it may not take over if its peer fails"}
           - exp_labels: {severity: warning, job: relevo, instance: b}
-            exp_annotations: {summary: "b does not answer: if another director fails, nobody takes over"}
+            exp_annotations: {summary: "b is unreachable, so it may not take over if its peer fails"}
   # The interface of a backup fails, then the master's.
   - interval: 10s
     input_series:
@@ -64,15 +64,15 @@ tests:
         alertname: RelevoInstanceFault
         exp_alerts:
           - exp_labels: {severity: warning, vrrp_instance: VI_1, address: 192.0.2.1/24, instance: a}
-            exp_annotations: {summary: "VI_1 is in FAULT on a: relevo explain VI_1 says why"}
+            exp_annotations: {summary: "VI_1 is in FAULT on a; run relevo explain VI_1"}
       - {eval_time: 8m, alertname: RelevoNoMaster}
       - {eval_time: 14m, alertname: RelevoInstanceFault}
       - eval_time: 14m
         alertname: RelevoNoMaster
         exp_alerts:
           - exp_labels: {severity: critical, vrrp_instance: VI_1, address: 192.0.2.1/24}
-            exp_annotations: {summary: "VI_1 has no master: nobody is known to have 192.0.2.1/24"}
-  # What a node says of itself, from the tenth minute on.
+            exp_annotations: {summary: "VI_1 has no master: no node is known to hold 192.0.2.1/24"}
+  # Problems that a node reports, starting in the tenth minute.
   - interval: 1m
     input_series:
       - {series: 'relevo_problem{instance="a", level="critical", kind="service_down", subject="TCP 192.0.2.1:80"}', values: _x10 1x60}
@@ -105,59 +105,59 @@ tests:
         alertname: RelevoServiceDown
         exp_alerts:
           - exp_labels: {severity: critical, instance: a, level: critical, kind: service_down, subject: "TCP 192.0.2.1:80"}
-            exp_annotations: {summary: "TCP 192.0.2.1:80 has lost its servers on a: relevo status --problems says why"}
+            exp_annotations: {summary: "TCP 192.0.2.1:80 has too few healthy servers on a; run relevo status --problems"}
       - eval_time: 17m
         alertname: RelevoServersDown
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, level: warning, kind: servers_down, subject: "TCP 192.0.2.1:81"}
-            exp_annotations: {summary: "TCP 192.0.2.1:81 lacks servers on a: relevo status --problems names them"}
+            exp_annotations: {summary: "TCP 192.0.2.1:81 has servers down on a; run relevo status --problems"}
       - eval_time: 17m
         alertname: RelevoCertificateEnds
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, level: warning, kind: certificate_ends, subject: certificate shop}
-            exp_annotations: {summary: "certificate shop must be replaced: relevo status --problems on a says where"}
+            exp_annotations: {summary: "certificate shop must be renewed; run relevo status --problems on a"}
       - eval_time: 14m
         alertname: RelevoNotRedundant
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, level: warning, kind: director_silent, subject: director b}
-            exp_annotations: {summary: "a takeover may fail or lose connections: director b; relevo status --problems on a"}
+            exp_annotations: {summary: "a takeover may fail or lose connections: director b; run relevo status --problems on a"}
       - eval_time: 30m
         alertname: RelevoAlertsWait
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, level: warning, kind: alerts_stuck, subject: mails}
-            exp_annotations: {summary: "mails of a do not leave: relevo alert test tries it"}
+            exp_annotations: {summary: "mails of a cannot be delivered; run relevo alert test"}
       - eval_time: 13m
         alertname: RelevoProblem
         exp_alerts:
           - exp_labels: {severity: critical, instance: a, level: critical, kind: routes_fail, subject: BIRD}
-            exp_annotations: {summary: "BIRD has a problem on a: relevo status --problems says which"}
+            exp_annotations: {summary: "BIRD has a problem on a; run relevo status --problems"}
       - eval_time: 13m
         alertname: RelevoPlaneFails
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: "the data plane of a does not take its table"}
+            exp_annotations: {summary: "the data plane of a failed to apply the service table"}
       - eval_time: 13m
         alertname: RelevoReloadRefused
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: "a runs an older configuration than its file has: relevo check says why"}
+            exp_annotations: {summary: "a rejected the last reload and runs the previous configuration; run relevo check"}
       - eval_time: 13m
         alertname: RelevoAlertsLost
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, way: mail}
-            exp_annotations: {summary: "a has lost alerts by mail: relevo events --kind problem says why"}
+            exp_annotations: {summary: "a dropped mail alerts; run relevo events --kind problem"}
       - eval_time: 13m
         alertname: RelevoScriptFailed
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: "a notify script of a failed: relevo events --kind problem says which"}
+            exp_annotations: {summary: "a notify script of a failed; run relevo events --kind problem"}
       - eval_time: 13m
         alertname: RelevoWorkerDies
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, role: balancer}
-            exp_annotations: {summary: "the balancer worker of a died: the log says why"}
+            exp_annotations: {summary: "the balancer worker of a exited unexpectedly; see the log"}
       - eval_time: 13m
         alertname: RelevoLate
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, vrrp_instance: VI_1}
-            exp_annotations: {summary: "a sent an advert later than an interval: it has too much to do"}
+            exp_annotations: {summary: "a sent an advert more than one interval late; the host may be overloaded"}

@@ -1,9 +1,9 @@
-# Alert rules for Prometheus. Jobs that scrape directors have names that begin with relevo. Critical is what clients feel.
-# Clusters are told apart by the first address of an instance, and by the label cluster where targets have one.
+# Prometheus alert rules. The names of the scrape jobs must start with "relevo". Critical alerts affect traffic.
+# A cluster is identified by the first VIP of an instance, and by the label "cluster" if the targets have it.
 groups:
   - name: relevo
     rules:
-      # No director that answers knows a master, or none answers that should.
+      # No reachable node reports a master, or all nodes of the instance are down.
       - alert: RelevoNoMaster
         expr: >-
           (
@@ -14,8 +14,8 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.vrrp_instance }} has no master: nobody is known to have {{ $labels.address }}"
-      # Two directors are master, or one knows of another master.
+          summary: "{{ $labels.vrrp_instance }} has no master: no node is known to hold {{ $labels.address }}"
+      # Split brain: two nodes are master, or one node detects another master.
       - alert: RelevoTwoMasters
         expr: >-
           sum by (cluster, vrrp_instance, address) (relevo_vrrp_master) > 1
@@ -26,45 +26,45 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.vrrp_instance }} has two masters with {{ $labels.address }}: they do not hear each other"
+          summary: "{{ $labels.vrrp_instance }} has a split brain: two masters hold {{ $labels.address }}"
       - alert: RelevoServiceDown
         expr: relevo_problem{kind=~"service_down|service_on_sorry_server"}
         for: 30s
         labels: {severity: "{{ $labels.level }}"}
         annotations:
-          summary: "{{ $labels.subject }} has lost its servers on {{ $labels.instance }}: relevo status --problems says why"
+          summary: "{{ $labels.subject }} has too few healthy servers on {{ $labels.instance }}; run relevo status --problems"
       - alert: RelevoServersDown
         expr: relevo_problem{kind="servers_down"}
         for: 5m
         labels: {severity: "{{ $labels.level }}"}
         annotations:
-          summary: "{{ $labels.subject }} lacks servers on {{ $labels.instance }}: relevo status --problems names them"
+          summary: "{{ $labels.subject }} has servers down on {{ $labels.instance }}; run relevo status --problems"
       - alert: RelevoPlaneFails
         expr: relevo_plane_up == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "the data plane of {{ $labels.instance }} does not take its table"
+          summary: "the data plane of {{ $labels.instance }} failed to apply the service table"
       - alert: RelevoCertificateEnds
         expr: relevo_problem{kind="certificate_ends"}
         for: 5m
         labels: {severity: "{{ $labels.level }}"}
         annotations:
-          summary: "{{ $labels.subject }} must be replaced: relevo status --problems on {{ $labels.instance }} says where"
-      # If a master fails now, nobody takes over, or connections are lost.
+          summary: "{{ $labels.subject }} must be renewed; run relevo status --problems on {{ $labels.instance }}"
+      # Loss of redundancy: a takeover would fail or lose connections.
       - alert: RelevoDown
         expr: up{job=~"relevo.*"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer: if another director fails, nobody takes over"
+          summary: "{{ $labels.instance }} is unreachable, so it may not take over if its peer fails"
       - alert: RelevoNotRedundant
         expr: relevo_problem{kind=~"director_silent|backup_unreachable|sync_fails|sync_incomplete"}
         for: 2m
         labels: {severity: "{{ $labels.level }}"}
         annotations:
-          summary: "a takeover may fail or lose connections: {{ $labels.subject }}; relevo status --problems on {{ $labels.instance }}"
-      # Where nobody is master, RelevoNoMaster says so.
+          summary: "a takeover may fail or lose connections: {{ $labels.subject }}; run relevo status --problems on {{ $labels.instance }}"
+      # RelevoNoMaster covers the case in which there is no master.
       - alert: RelevoInstanceFault
         expr: >-
           relevo_vrrp_master_known and on (job, instance, vrrp_instance) (relevo_vrrp_state{state="FAULT"} == 1)
@@ -72,19 +72,19 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.vrrp_instance }} is in FAULT on {{ $labels.instance }}: relevo explain {{ $labels.vrrp_instance }} says why"
+          summary: "{{ $labels.vrrp_instance }} is in FAULT on {{ $labels.instance }}; run relevo explain {{ $labels.vrrp_instance }}"
       - alert: RelevoReloadRefused
         expr: relevo_config_last_reload_successful == 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} runs an older configuration than its file has: relevo check says why"
+          summary: "{{ $labels.instance }} rejected the last reload and runs the previous configuration; run relevo check"
       - alert: RelevoAlertsWait
         expr: relevo_problem{kind="alerts_stuck"}
         for: 15m
         labels: {severity: "{{ $labels.level }}"}
         annotations:
-          summary: "{{ $labels.subject }} of {{ $labels.instance }} do not leave: relevo alert test tries it"
-      # Every kind of problem that has no rule of its own, also those of later releases.
+          summary: "{{ $labels.subject }} of {{ $labels.instance }} cannot be delivered; run relevo alert test"
+      # All problem kinds without their own rule, including those of later releases.
       - alert: RelevoProblem
         expr: >-
           relevo_problem{
@@ -94,25 +94,25 @@ groups:
         for: 1m
         labels: {severity: "{{ $labels.level }}"}
         annotations:
-          summary: "{{ $labels.subject }} has a problem on {{ $labels.instance }}: relevo status --problems says which"
-      # What was a problem too briefly for the rule above: a later alert has arrived, or another state has begun.
+          summary: "{{ $labels.subject }} has a problem on {{ $labels.instance }}; run relevo status --problems"
+      # Problems that clear before the rule above fires, because a later alert was delivered or the state changed.
       - alert: RelevoAlertsLost
         expr: increase(relevo_alerts_dropped_total[10m]) > 0 unless on (job, instance) relevo_problem{kind="alerts_lost"}
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has lost alerts by {{ $labels.way }}: relevo events --kind problem says why"
+          summary: "{{ $labels.instance }} dropped {{ $labels.way }} alerts; run relevo events --kind problem"
       - alert: RelevoScriptFailed
         expr: increase(relevo_scripts_failed_total[10m]) > 0 unless on (job, instance) relevo_problem{kind="notify_failed"}
         labels: {severity: warning}
         annotations:
-          summary: "a notify script of {{ $labels.instance }} failed: relevo events --kind problem says which"
+          summary: "a notify script of {{ $labels.instance }} failed; run relevo events --kind problem"
       - alert: RelevoWorkerDies
         expr: increase(relevo_worker_restarts_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "the {{ $labels.role }} worker of {{ $labels.instance }} died: the log says why"
+          summary: "the {{ $labels.role }} worker of {{ $labels.instance }} exited unexpectedly; see the log"
       - alert: RelevoLate
         expr: relevo_vrrp_advert_lateness_seconds > relevo_vrrp_advert_interval_seconds
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} sent an advert later than an interval: it has too much to do"
+          summary: "{{ $labels.instance }} sent an advert more than one interval late; the host may be overloaded"
