@@ -80,7 +80,7 @@ def skip(cursor: Cursor, word: str) -> None:
     if word in _WITH_VALUE:
         cursor.value_of(word, "a value")
     if NO_EFFECT[word]:
-        cursor.report(Severity.NOTE, f"'{word}' has no effect in Relevo: {NO_EFFECT[word]}")
+        cursor.report(Severity.NOTE, f"'{word}' has no effect: {NO_EFFECT[word]}")
 
 
 def refuse(cursor: Cursor, word: str, what: str) -> Rejected:

@@ -193,7 +193,7 @@ def _read_options(cursor: Cursor) -> _Options:
         elif word in _NO_EFFECT:
             if word == "track_group":
                 cursor.value_of(word, "a group")
-            cursor.report(Severity.NOTE, f"'{word}' has no effect in Relevo: {_NO_EFFECT[word]}")
+            cursor.report(Severity.NOTE, f"'{word}' has no effect: {_NO_EFFECT[word]}")
         else:
             cursor.warn(
                 f"unknown address option '{word}': ignored", "valid options include dev IF, label NAME, scope S and brd A"

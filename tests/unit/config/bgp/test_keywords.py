@@ -1,4 +1,4 @@
-"""Lines of ``bgp`` that go together."""
+"""Tests for combinations of settings in the ``bgp`` block."""
 
 import pytest
 
@@ -6,15 +6,15 @@ from tests.unit.config.compile_shortcuts import messages, with_service
 
 
 @pytest.mark.parametrize(("key", "said"), [("", True), ("key file:/etc/key", False)])
-def test_directors_without_a_key_are_warned_of(key, said):
+def test_directors_without_key_warns(key, said):
     found = messages(with_service("lb_kind DR", f"bgp {{\nannounce 192.0.2.1\ndirectors 10.0.0.1 10.0.0.2\n{key}\n}}"))
-    assert any(message.startswith("warning: 'directors' without a key") for message in found) is said
+    assert any(message.startswith("warning: 'directors' has no key") for message in found) is said
 
 
 @pytest.mark.parametrize(
     ("method", "option", "said"), [("NAT", "", True), ("NAT", "symmetric", False), ("DR", "", False), ("FULLNAT", "", False)]
 )
-def test_a_sorry_server_behind_nat_is_warned_of_and_costs_no_route(method, option, said):
+def test_nat_sorry_server_warns_but_prefix_is_announced(method, option, said):
     body = f"lb_kind DR\nsorry_server 10.0.0.9 80\nsorry_server_lvs_method {method}"
     result = with_service(body, f"bgp {{\nannounce 192.0.2.1 {option}\n}}")
     assert any(message.startswith("warning: the sorry server of") for message in messages(result)) is said

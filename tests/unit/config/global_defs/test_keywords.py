@@ -43,7 +43,7 @@ def declared(body: str) -> GlobalDefs:
         ),
     ],
 )
-def test_global_defs_hold(body, field, value):
+def test_global_keyword_sets_model_field(body, field, value):
     assert getattr(declared(body), field) == value
 
 
@@ -64,42 +64,42 @@ def test_global_defs_hold(body, field, value):
         ("smtp_password file:/etc/secret", "password_file", "/etc/secret"),
     ],
 )
-def test_mail_settings_hold(body, field, value):
+def test_mail_keyword_sets_model_field(body, field, value):
     assert getattr(declared(body).mail, field) == value
 
 
 @pytest.mark.parametrize(
     ("body", "reported"),
     [
-        ("notification_email {\n}", ["note: notification_email has no recipient: it sends no mail"]),
-        ("notification_email {\nro,ot\n}", ["warning: 'ro,ot' is not a mail address: left out"]),
+        ("notification_email {\n}", ["note: notification_email has no recipient: no email is sent"]),
+        ("notification_email {\nro,ot\n}", ["warning: invalid email address 'ro,ot': ignored"]),
         ("notification_email a@b", ["error: 'notification_email' needs a block"]),
-        ('notification_email_from "ro ot"', ["warning: 'ro ot' is not a mail address: the default sender is used"]),
+        ('notification_email_from "ro ot"', ["warning: invalid email address 'ro ot': the default sender is used"]),
         ("vrrp_mcast_group4 10.0.0.1", ["error: '10.0.0.1' is not a multicast address"]),
         ("vrrp_mcast_group4 ff02::12", ["error: 'ff02::12' is not a multicast address"]),
         ("smtp_server mail 0", ["error: 0 is out of range"]),
         ("smtp_server 192.0.2.25:587", ["error: '192.0.2.25:587' is not a mail server: it has a port, 587"]),
-        ("smtp_server mail.example.net:587", ["error: 'mail.example.net:587' is not a mail server"]),
-        ("smtp_server smtp://mail.example.net", ["error: 'smtp://mail.example.net' is not a mail server"]),
+        ("smtp_server mail.example.net:587", ["error: invalid mail server 'mail.example.net:587'"]),
+        ("smtp_server smtp://mail.example.net", ["error: invalid mail server 'smtp://mail.example.net'"]),
         ("smtp_server 192.0.2.256", ["error: '192.0.2.256' is not a mail server"]),
-        ("smtp_password hush", ["error: the password is read from a file, not from the configuration"]),
-        ("smtp_password file:relative", ["error: the password is read from a file, not from the configuration"]),
+        ("smtp_password hush", ["error: the password must be in a separate file, not in the configuration"]),
+        ("smtp_password file:relative", ["error: the password must be in a separate file, not in the configuration"]),
         ("vrrp_version 4", ["error: 4 is out of range"]),
         ("connection_table_size 1023", ["error: 1023 is out of range"]),
         ("mh_table_size 4095", ["error: 4095 is not a prime number"]),
-        ("ebpf_hooks nft", ["error: 'nft' is not a choice of hooks"]),
+        ("ebpf_hooks nft", ["error: 'nft' is not a hook mode"]),
         ("data_plane ipv", ["error: 'ipv' is not a data plane"]),
         ("vrrp_transport udp", ["missing: 'vrrp_transport' needs a UDP port"]),
         ("vrrp_transport udp 65536", ["error: 65536 is out of range"]),
         ("lvs_sync_daemon", ["error: 'lvs_sync_daemon' needs an interface"]),
-        ("lvs_timeouts", ["error: 'lvs_timeouts' needs tcp, tcpfin or udp and a time-out"]),
-        ("lvs_timeouts tcp 5s", ["error: '5s' is not seconds, up to 31 days"]),
+        ("lvs_timeouts", ["error: 'lvs_timeouts' needs tcp, tcpfin or udp and a timeout"]),
+        ("lvs_timeouts tcp 5s", ["error: '5s' is not a timeout in seconds (up to 31 days)"]),
         ("lvs_flush_on_stop RS", ["error: 'RS' is not VS"]),
-        ("lvs_flush_on_stop vs", ["error: 'vs' is not VS: case counts, in keepalived too"]),
+        ("lvs_flush_on_stop vs", ["error: 'vs' is not VS: values are case-sensitive, as in keepalived"]),
         ("script_user", ["missing: 'script_user' needs a user"]),
     ],
 )
-def test_what_cannot_be_used_leaves_the_default(body, reported):
+def test_invalid_value_keeps_default(body, reported):
     result = with_globals(body)
     assert messages(result) == reported
     assert result.configuration.global_defs == GlobalDefs()
@@ -121,39 +121,43 @@ D = SyncDaemon(interface="eth1")
         ),
         (
             "lvs_sync_daemon eth1 VI\nlvs_sync_daemon eth2",
-            ["warning: 'lvs_sync_daemon' is given already: the first one counts, in keepalived too"],
+            ["warning: duplicate 'lvs_sync_daemon' is ignored: the first occurrence applies, as in keepalived"],
             "lvs_sync_daemon",
             SyncDaemon(interface="eth1", instance="VI"),
         ),
         (
             "lvs_sync_daemon eth1\n}\nglobal_defs {\nlvs_sync_daemon eth2",
-            ["warning: 'lvs_sync_daemon' is given already: the first one counts, in keepalived too"],
+            ["warning: duplicate 'lvs_sync_daemon' is ignored: the first occurrence applies, as in keepalived"],
             "lvs_sync_daemon",
             D,
         ),
         ("lvs_timeouts tcp 0 udp 9", [], "lvs_timeouts", PlaneTimeouts(udp_s=9)),
         (
             "lvs_timeouts icmp 1 tcp x udp 9",
-            ["error: 'icmp' is not a time-out", "error: '1' is not a time-out", "error: 'x' is not seconds, up to 31 days"],
+            [
+                "error: 'icmp' is not a timeout name",
+                "error: '1' is not a timeout name",
+                "error: 'x' is not a timeout in seconds (up to 31 days)",
+            ],
             "lvs_timeouts",
             PlaneTimeouts(udp_s=9),
         ),
         ("lvs_timeouts tcp 5 udp 6\nlvs_timeouts udp 7", [], "lvs_timeouts", PlaneTimeouts(tcp_s=5, udp_s=7)),
         (
             "enable_script_security off",
-            ["warning: 'enable_script_security' takes no argument: 'off' is ignored, in keepalived too"],
+            ["warning: 'enable_script_security' takes no argument: 'off' is ignored, as in keepalived"],
             "enable_script_security",
             True,
         ),
         (
             "no_email_faults on",
-            ["note: 'no_email_faults' takes no argument: 'on' is ignored, in keepalived too"],
+            ["note: 'no_email_faults' takes no argument: 'on' is ignored, as in keepalived"],
             "no_email_faults",
             True,
         ),
     ],
 )
-def test_what_can_be_used_of_an_odd_line_is(body, reported, field, value):
+def test_partly_invalid_line_applies_valid_part(body, reported, field, value):
     result = with_globals(body)
     assert messages(result) == reported
     assert getattr(result.configuration.global_defs, field) == value
@@ -164,21 +168,21 @@ def test_what_can_be_used_of_an_odd_line_is(body, reported, field, value):
     [
         (
             "notification_email {\nroot\n}\nnotification_email {\na@b\n}",
-            ["note: 'root' has no domain: the mail server has to know the name"],
+            ["note: 'root' has no domain: it must be a local name on the mail server"],
             "recipients",
             ("root", "a@b"),
         ),
         (
             "notification_email_from root",
-            ["note: 'root' has no domain: the mail server has to know the name"],
+            ["note: 'root' has no domain: it must be a local name on the mail server"],
             "sender",
             "root",
         ),
-        ("smtp_connect_timeout 0", ["warning: a time limit is at least 1: 1 is used"], "connect_timeout_s", 1.0),
+        ("smtp_connect_timeout 0", ["warning: a timeout must be at least 1: using 1"], "connect_timeout_s", 1.0),
         ("smtp_connect_timeout 2.5", ["warning: '.5' after the number 2 is ignored"], "connect_timeout_s", 2.0),
     ],
 )
-def test_odd_mail_settings_are_reported_and_used(body, reported, field, value):
+def test_unusual_mail_settings_are_reported_and_used(body, reported, field, value):
     result = with_globals(body)
     assert messages(result) == reported
     assert getattr(result.configuration.global_defs.mail, field) == value
@@ -187,36 +191,41 @@ def test_odd_mail_settings_are_reported_and_used(body, reported, field, value):
 @pytest.mark.parametrize(
     ("body", "reported", "field", "value"),
     [
-        ("vrrp_garp_master_repeat 0", "warning: a count of messages is at least 1: 1 is used", "repeat", 1),
-        ("vrrp_garp_master_repeat 1000", "warning: a count of messages is at most 100: 100 is used", "repeat", 100),
-        ("vrrp_garp_interval 0", "note: keepalived refuses an interval of 0, and then has none either", "interval_s", 0.0),
+        ("vrrp_garp_master_repeat 0", "warning: a number of messages must be at least 1: using 1", "repeat", 1),
+        ("vrrp_garp_master_repeat 1000", "warning: a number of messages must be at most 100: using 100", "repeat", 100),
+        (
+            "vrrp_garp_interval 0",
+            "note: keepalived rejects an interval of 0, but also sends without a pause as a result",
+            "interval_s",
+            0.0,
+        ),
         ("vrrp_garp_master_refresh 1.0", "warning: '.0' after the number 1 is ignored", "refresh_s", 1.0),
     ],
 )
-def test_gratuitous_arp_settings_out_of_range_are_keepalived_s(body, reported, field, value):
+def test_out_of_range_garp_settings_are_handled_as_in_keepalived(body, reported, field, value):
     result = with_globals(body)
     assert messages(result) == [reported]
     assert getattr(result.configuration.vrrp_instances[0].garp, field) == value
 
 
-def test_the_old_spelling_of_the_identity_works_with_a_warning():
+def test_lvs_id_sets_router_id_with_warning():
     result = with_globals("lvs_id LVS_1")
     assert result.configuration.global_defs.router_id == "LVS_1"
-    assert messages(result) == ["warning: 'lvs_id' was replaced in keepalived 1.1.7; it is taken as 'router_id'"]
+    assert messages(result) == ["warning: 'lvs_id' was replaced in keepalived 1.1.7; it is treated as 'router_id'"]
 
 
-def test_every_element_of_a_mangled_address_is_named_and_its_neighbours_stand():
+def test_each_word_of_mangled_address_is_reported_and_valid_recipients_remain():
     result = with_globals("notification_email {\n[email protected] ops@example.net\n}")
     assert result.configuration.global_defs.mail.recipients == ("ops@example.net",)
     assert [found.place.column for found in result.findings] == [1, 8]
 
 
-def test_blocks_of_global_defs_add_up():
+def test_repeated_global_defs_blocks_are_merged():
     result = compiled("global_defs {\nrouter_id a\nsmtp_user u\n}\nglobal_defs {\nrouter_id b\n}")
     assert (result.configuration.global_defs.router_id, result.configuration.global_defs.mail.user) == ("b", "u")
 
 
-def test_a_transport_for_every_instance():
+def test_global_transport_is_default_for_instances():
     text = "global_defs {\nvrrp_transport udp 5112\n}\nvrrp_instance A {\ninterface eth0\nvirtual_router_id 1\n"
     text += "unicast_src_ip 10.0.0.1\nunicast_peer {\n10.0.0.2\n}\nvirtual_ipaddress {\n192.0.2.1\n}\n%s\n}"
     (udp,) = compiled(text % "").configuration.vrrp_instances
@@ -225,14 +234,14 @@ def test_a_transport_for_every_instance():
 
 
 @pytest.mark.parametrize("word", ["a@b", "a@b.c", "Duty <a@b>", "<a@b>", "a@b@c", "a+b=c@d", "é@ü"])
-def test_looks_like_a_mail_address(word):
+def test_valid_email_address_is_accepted(word):
     assert looks_like_address(word)
 
 
 @pytest.mark.parametrize(
     "word", ["", "a", "@", "a@", "@b", "[email", "protected]", "a b@c", "a@b,c@d", "a@b;", "a@b\n", "a@\x7f", "Duty <a>", "<>"]
 )
-def test_does_not_look_like_a_mail_address(word):
+def test_invalid_email_address_is_rejected(word):
     assert not looks_like_address(word)
 
 
@@ -242,7 +251,7 @@ def test_quoted_words_become_plain_text(body):
 
 
 @pytest.mark.parametrize("number", ["9" * 5000, "999", "seven"])
-def test_the_positional_sync_id_has_a_range(number):
+def test_invalid_positional_sync_id_is_reported(number):
     assert len(with_globals(f"lvs_sync_daemon eth1 VI {number}").findings) == 1
 
 
@@ -263,7 +272,7 @@ def test_the_positional_sync_id_has_a_range(number):
         ("vrrp_rt_priority", -(2**31), 2**31 - 1, 1),
     ],
 )
-def test_numbers_have_a_range(keyword, low, high, step):
+def test_numeric_keywords_enforce_their_range(keyword, low, high, step):
     values = (low - step, low, high, high + step)
     assert [out_of_range(with_globals(f"{keyword} {value}")) for value in values] == [True, False, False, True]
 
@@ -271,32 +280,32 @@ def test_numbers_have_a_range(keyword, low, high, step):
 @pytest.mark.parametrize(
     "given", ["https://hooks.example.com/T0/B0/secretpart", "http://[::1]:8080/x?y", "file:/etc/relevo/webhook"]
 )
-def test_a_webhook_is_a_url_or_a_file_with_one(given):
+def test_webhook_accepts_url_or_file(given):
     assert with_globals(f"webhook {given}").configuration.global_defs.mail.webhook == given
 
 
 @pytest.mark.parametrize(
     "given", ["hooks.example.com/secretpart", "ftp://x/secretpart", "https://", "http://x:99999/secretpart", "file:x"]
 )
-def test_another_word_is_refused_without_showing_it(given):
+def test_invalid_webhook_is_rejected_without_leaking_it(given):
     result = with_globals(f"webhook {given}")
     assert result.configuration.global_defs.mail.webhook == ""
-    assert messages(result) == ["error: this is no URL of a webhook"]
+    assert messages(result) == ["error: invalid webhook URL"]
     assert "secretpart" not in rendered(result)
 
 
-def test_a_webhook_that_another_one_replaces_is_named_without_its_secret():
+def test_second_webhook_replaces_first_with_warning():
     result = compile_text("global_defs {\nwebhook https://a.example/one\nwebhook https://b.example/two\n}", "f")
     assert result.configuration.global_defs.mail.webhook == "https://b.example/two"
-    assert "there is one webhook: that of the line before this one gets no alerts" in [each.message for each in result.findings]
+    assert "only one webhook is supported: the earlier webhook receives no alerts" in [each.message for each in result.findings]
 
 
-def test_a_second_block_of_sysctls_keeps_what_it_does_not_name():
+def test_repeated_lvs_sysctls_blocks_are_merged():
     sysctls = declared("lvs_sysctls {\nsloppy_tcp 1\nsync_ports 2\n}\nlvs_sysctls {\nsync_ports 4\n}").lvs_sysctls
     assert {sysctl.name: sysctl.values for sysctl in sysctls} == {"sloppy_tcp": (1,), "sync_ports": (4,)}
 
 
-def test_a_director_that_is_named_twice_counts_once():
+def test_duplicate_director_address_is_counted_once():
     assert declared("directors 192.0.2.11 192.0.2.12\ndirectors 192.0.2.12").directors.addresses == ("192.0.2.11", "192.0.2.12")
 
 

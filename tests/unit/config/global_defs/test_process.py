@@ -1,4 +1,4 @@
-"""Processes, pipes and the firewall in ``global_defs``, and what is outside any block."""
+"""Tests for the process, FIFO and firewall keywords of ``global_defs``, and for top-level keywords."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def declared(body: str, outside: str = "") -> GlobalDefs:
         ("vrrp_process_name vrrp", {"name": "vrrp"}),
     ],
 )
-def test_the_settings_of_a_worker(line, changes):
+def test_worker_keywords_set_process_settings(line, changes):
     assert declared(line).processes == Processes(director=ProcessSettings(**changes))
     assert declared(line.replace("vrrp_", "checker_")).processes == Processes(balancer=ProcessSettings(**changes))
 
@@ -47,7 +47,7 @@ def test_the_settings_of_a_worker(line, changes):
         ("set_supplementary_groups", "supplementary_groups", True),
     ],
 )
-def test_the_daemon_itself(body, field, value):
+def test_daemon_keywords_set_process_fields(body, field, value):
     assert getattr(declared(body).processes, field) == value
 
 
@@ -55,7 +55,7 @@ def test_the_daemon_itself(body, field, value):
     ("outside", "field", "value"),
     [("net_namespace blue", "net_namespace", "blue"), ("child_wait_time 0.5", "child_wait_time_s", 0.5)],
 )
-def test_outside_any_block(outside, field, value):
+def test_top_level_keywords_set_process_fields(outside, field, value):
     assert getattr(declared("", outside).processes, field) == value
 
 
@@ -71,7 +71,7 @@ def test_outside_any_block(outside, field, value):
         ("fifo_write_vrrp_states_on_reload", NotifyFifos(states_on_reload=True)),
     ],
 )
-def test_pipes(body, expected):
+def test_notify_fifo_keywords_set_fifos(body, expected):
     assert declared(body).fifos == expected
 
 
@@ -83,32 +83,32 @@ def test_pipes(body, expected):
         ("nftables x\nnftables_priority 5\nnftables_counters", Firewall("x", 5, True)),
     ],
 )
-def test_the_firewall(body, expected):
+def test_nftables_keywords_set_firewall(body, expected):
     assert declared(body).firewall == expected
 
 
 @pytest.mark.parametrize(
     "line", ["vrrp_priority 20", "vrrp_rlimit_rttime 0", "vrrp_cpu_affinity 9000", "umask 01000", "startup_script_timeout 0"]
 )
-def test_what_is_out_of_range(line):
+def test_out_of_range_value_is_reported(line):
     assert out_of_range(with_globals(line))
 
 
 @pytest.mark.parametrize(
     ("body", "message"),
     [
-        ("umask IWALL", "error: 'IWALL' is no part of a mask"),
-        ("notify_fifo here", "error: 'here' is not a full path"),
-        ("notify_fifo_script /r", "error: notify_fifo_script without notify_fifo: ignored"),
-        ("notify_fifo /a\nvrrp_notify_fifo /a", "error: pipe /a is named twice: vrrp_notify_fifo is ignored"),
-        ("process_name much-too-long-a-name", "warning: 'much-too-long-a-name' is cut to 15 characters"),
+        ("umask IWALL", "error: invalid umask value 'IWALL'"),
+        ("notify_fifo here", "error: 'here' is not an absolute path"),
+        ("notify_fifo_script /r", "error: notify_fifo_script requires notify_fifo: ignored"),
+        ("notify_fifo /a\nvrrp_notify_fifo /a", "error: FIFO /a is already used by another keyword: vrrp_notify_fifo is ignored"),
+        ("process_name much-too-long-a-name", "warning: process name 'much-too-long-a-name' is truncated to 15 characters"),
         (
             "enable_dbus",
-            "note: 'enable_dbus' has no effect here: there is no D-Bus interface; use relevo status -j and notify scripts",
+            "note: 'enable_dbus' has no effect in Relevo: there is no D-Bus interface; use 'relevo status -j' and notify scripts",
         ),
-        ("reload_file reading", "warning: 'reading' is not a full path: /reading is used, as in keepalived"),
-        ("include_check", "note: 'include_check' has no effect here: every include that fails is reported"),
+        ("reload_file reading", "warning: 'reading' is not an absolute path: /reading is used, as in keepalived"),
+        ("include_check", "note: 'include_check' has no effect in Relevo: every failed include is reported"),
     ],
 )
-def test_findings(body, message):
+def test_invalid_or_ineffective_line_is_reported(body, message):
     assert message in messages(with_globals(body))

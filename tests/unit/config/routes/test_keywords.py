@@ -1,4 +1,4 @@
-"""Lines of routes and rules, and what is left out as a whole (ip-route(8), ip-rule(8))."""
+"""Tests for parsing routes and rules (ip-route(8), ip-rule(8)), and for rejecting invalid lines."""
 
 import pytest
 
@@ -39,7 +39,7 @@ def to(destination, gateway="", device="", **more):
         ("10.1.0.0/16 via 192.0.2.9 no_track protocol static", to("10.1.0.0/16", "192.0.2.9")),
     ],
 )  # fmt: skip
-def test_a_route_is_read_as_for_iproute2(line, expected):
+def test_route_is_parsed_like_iproute2(line, expected):
     assert routes(line) == (expected,)
 
 
@@ -53,45 +53,45 @@ def test_a_route_may_have_several_next_hops():
 @pytest.mark.parametrize(
     "line", ["dev eth1 nexthop via 192.0.2.8 dev eth1 nexthop via 192.0.2.9", "via 192.0.2.8 or 192.0.2.9 dev eth1"]
 )
-def test_the_interface_of_a_route_is_that_of_its_next_hops(line):
+def test_route_device_applies_to_all_next_hops(line):
     (route,) = routes(f"10.1.0.0/16 {line}")
     assert [(hop.gateway, hop.device) for hop in route.next_hops] == [("192.0.2.8", "eth1"), ("192.0.2.9", "eth1")]
 
 
-def test_a_next_hop_that_names_no_way_is_by_the_interface_of_the_instance():
+def test_next_hop_without_gateway_or_device_uses_instance_interface():
     (found,) = routes("10.1.0.0/16 onlink nexthop weight 3")
     assert found.next_hops == (NextHop(device="eth0", onlink=True, weight=3),)
     result = compile_text("static_routes {\n10.1.0.0/16 onlink\n}", "f")
     assert not result.configuration.static.routes
-    assert any("the route to 10.1.0.0/16 goes nowhere" in message for message in messages(result))
+    assert any("the route to 10.1.0.0/16 has no gateway or interface" in message for message in messages(result))
 
 
 @pytest.mark.parametrize(
     ("block", "line", "why"),
     [
         ("routes", "via 192.0.2.9", "the route has no destination"),
-        ("routes", "10.1.0.0/33 via 192.0.2.9", "'/33' is not a prefix length"),
-        ("routes", "10.1.0.0/٣ via 192.0.2.9", "'/٣' is not a prefix length"),
-        ("routes", "10.1.0.0/16 via 192.0.2.9 rtt 999999s", "'999999s' is not a time for rtt"),
-        ("rules", "from 10.1.0.0/16 sport 0000000000099999 lookup 7", "'0000000000099999' is not a range for sport"),
-        ("rules", "from fd01::/64 realms 7 lookup 7", "realms are for IPv4"),
-        ("routes", "10.1.0.0/16 via fe80::1", "fe80::1 is of another IP version than 10.1.0.0/16"),
-        ("routes", "blackhole 10.1.0.0/16 via 192.0.2.9", "a blackhole route goes nowhere"),
+        ("routes", "10.1.0.0/33 via 192.0.2.9", "invalid prefix length '/33'"),
+        ("routes", "10.1.0.0/٣ via 192.0.2.9", "invalid prefix length '/٣'"),
+        ("routes", "10.1.0.0/16 via 192.0.2.9 rtt 999999s", "invalid time '999999s' for rtt"),
+        ("rules", "from 10.1.0.0/16 sport 0000000000099999 lookup 7", "invalid range '0000000000099999' for sport"),
+        ("rules", "from fd01::/64 realms 7 lookup 7", "realms apply only to IPv4"),
+        ("routes", "10.1.0.0/16 via fe80::1", "fe80::1 and 10.1.0.0/16 have different IP versions"),
+        ("routes", "blackhole 10.1.0.0/16 via 192.0.2.9", "a route of type blackhole cannot have a next hop"),
         ("routes", "10.1.0.0/16 encap mpls 7 via 192.0.2.9", "'encap': encapsulation is not supported"),
-        ("routes", "10.1.0.0/16 via 192.0.2.9 bogus", "'bogus' is no part of a route"),
-        ("routes", "10.1.0.0/16 via 192.0.2.9 table dmz", "routing table 'dmz' is not known on this machine"),
-        ("routes", "10.1.0.0/16 via 192.0.2.9 table ٣", "routing table '٣' is not known on this machine"),
-        ("routes", "10.1.0.0/16 via 192.0.2.9 rtt soon", "'soon' is not a time for rtt"),
-        ("routes", "10.1.0.0/16 via 192.0.2.9 metric 99999999999", "'99999999999' is not a number for metric"),
-        ("rules", "from 10.0.0.0/8 lookup 0", "a rule cannot look into table 0"),
-        ("rules", "from 10.0.0.0/8", "the rule says nothing to do"),
-        ("rules", "from 10.0.0.0/8 to fd00::/8 lookup 5", "the addresses are of different IP versions"),
-        ("rules", "fwmark red lookup 5", "'red' is not a firewall mark"),
-        ("rules", "from all dport 80-22 lookup 5", "'80-22' is not a range for dport"),
-        ("rules", "from all realms a/b lookup 5", "'a/b' is not a realm"),
+        ("routes", "10.1.0.0/16 via 192.0.2.9 bogus", "unknown route option 'bogus'"),
+        ("routes", "10.1.0.0/16 via 192.0.2.9 table dmz", "unknown routing table 'dmz' on this host"),
+        ("routes", "10.1.0.0/16 via 192.0.2.9 table ٣", "unknown routing table '٣' on this host"),
+        ("routes", "10.1.0.0/16 via 192.0.2.9 rtt soon", "invalid time 'soon' for rtt"),
+        ("routes", "10.1.0.0/16 via 192.0.2.9 metric 99999999999", "invalid number '99999999999' for metric"),
+        ("rules", "from 10.0.0.0/8 lookup 0", "a rule cannot look up table 0"),
+        ("rules", "from 10.0.0.0/8", "the rule has no action"),
+        ("rules", "from 10.0.0.0/8 to fd00::/8 lookup 5", "the rule mixes IPv4 and IPv6"),
+        ("rules", "fwmark red lookup 5", "invalid firewall mark 'red'"),
+        ("rules", "from all dport 80-22 lookup 5", "invalid range '80-22' for dport"),
+        ("rules", "from all realms a/b lookup 5", "invalid realm 'a/b'"),
     ],
 )
-def test_a_line_that_cannot_be_meant_is_left_out_with_the_reason(block, line, why):
+def test_invalid_line_is_ignored_with_reason(block, line, why):
     result = with_instance(
         f"virtual_{block} {{\n{line}\n10.9.0.0/16 via 192.0.2.9\n}}" if block == "routes" else f"virtual_rules {{\n{line}\n}}"
     )
@@ -101,7 +101,7 @@ def test_a_line_that_cannot_be_meant_is_left_out_with_the_reason(block, line, wh
     assert any(message.startswith(f"error: {why}") for message in messages(result))
 
 
-def test_rules_without_a_priority_get_one_downwards():
+def test_rules_without_priority_are_numbered_downwards():
     assert [rule.priority for rule in rules("from 10.0.0.1 lookup 5\nfrom 10.0.0.2 lookup 5\nfrom 10.0.0.3 lookup 5 pref 9")] == [
         16384,
         16383,
@@ -109,7 +109,7 @@ def test_rules_without_a_priority_get_one_downwards():
     ]
 
 
-def test_a_rule_is_read_as_for_iproute2():
+def test_rule_is_parsed_like_iproute2():
     (found,) = rules("not from 10.0.0.0/8 iif eth1 fwmark 0x10/0xff dport 80 uidrange 0-9 realms 1/2 priority 7 blackhole")
     assert found == Rule(
         priority=7, action="blackhole", inverted=True, source="10.0.0.0/8", incoming="eth1", mark=16, mask=255,
@@ -121,11 +121,11 @@ def test_a_rule_is_read_as_for_iproute2():
     ("line", "usual"),
     [("type blackhole", "blackhole"), ("from default6 lookup 5", "inet6 lookup 5"), ("ipproto UDP nop", "ipproto udp nop")],
 )
-def test_a_rule_has_the_other_spellings_of_keepalived(line, usual):
+def test_rule_accepts_keepalived_alternative_spellings(line, usual):
     assert rules(line) == rules(usual) != ()
 
 
-def test_a_number_of_thousands_of_digits_is_none():
+def test_rule_with_very_long_number_is_rejected():
     assert not rules(f"from all sport {'9' * 5000} lookup 5")
 
 
@@ -138,17 +138,17 @@ def test_a_number_of_thousands_of_digits_is_none():
         ("from 10.0.0.1 l3mdev table 5", "from 10.0.0.1 l3mdev"),
     ],
 )
-def test_a_rule_is_without_what_the_kernel_does_not_list(line, listed):
+def test_rule_omits_values_that_kernel_does_not_report(line, listed):
     assert rules(line) == rules(listed) != ()
 
 
-def test_tables_have_the_names_of_the_machine():
+def test_table_names_resolve_against_host_tables():
     text = "static_routes {\n10.1.0.0/16 via 192.0.2.9 table dmz\n10.1.0.0/16 via 192.0.2.9 table main\n}"
     found = compile_text(text, "f", surroundings=Surroundings(tables={"dmz": 300})).configuration
     assert [route.table for route in found.static.routes] == [300, 254]
 
 
-def test_static_addresses_are_on_the_default_interface_or_their_own():
+def test_static_address_uses_default_interface_unless_dev_is_set():
     text = "global_defs {\ndefault_interface eth7\n}\nstatic_ipaddress {\n192.0.2.1/24\n192.0.2.2 dev eth1\n}"
     assert [each.device for each in compile_text(text, "f").configuration.static.addresses] == ["eth7", "eth1"]
 
@@ -163,13 +163,13 @@ def test_static_addresses_are_on_the_default_interface_or_their_own():
         ("10.1.0.0/16 via 192.0.2.9 no_track", False),
     ],
 )
-def test_a_route_that_keepalived_does_not_watch_is_noted(line, said):
+def test_route_not_monitored_by_keepalived_gets_note(line, said):
     found = messages(with_instance(f"virtual_routes {{\n{line}\n}}"))
-    assert any("keepalived does not watch the route to 10.1.0.0/16" in message for message in found) is said
+    assert any("the route to 10.1.0.0/16 has no interface: Relevo monitors it" in message for message in found) is said
 
 
 @pytest.mark.parametrize(("lock", "said"), [("lock", True), ("", False)])
-def test_a_congestion_control_is_set_and_its_lock_is_said_to_have_no_effect(lock, said):
+def test_congctl_is_set_and_lock_gets_note(lock, said):
     result = with_instance(f"virtual_routes {{\n10.1.0.0/16 dev eth1 congctl {lock} reno\n}}")
     assert result.configuration.vrrp_instances[0].routes == (to("10.1.0.0/16", device="eth1", congestion_control="reno"),)
     assert any(message.startswith("note: 'lock' has no effect") for message in messages(result)) is said

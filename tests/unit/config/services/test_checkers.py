@@ -10,7 +10,7 @@ KINDS = ["TCP_CHECK", "HTTP_GET", "SSL_GET"]
 
 
 def checker(kind: str, body: str = "") -> str:
-    """A checker with ``body``, and with a page where it needs one."""
+    """Return a check block with ``body``, and with a ``url`` if the type requires one."""
     return f"{kind} {{\n{body}\n{'' if kind == 'TCP_CHECK' else 'url { path / }'}\n}}"
 
 
@@ -28,7 +28,7 @@ def test_a_server_without_checkers_has_no_checks():
 
 
 @pytest.mark.parametrize(("kind", "before_retry"), [("TCP_CHECK", 1.0), ("HTTP_GET", 3.0), ("SSL_GET", 3.0)])
-def test_an_empty_checker_has_keepalived_s_defaults(kind, before_retry):
+def test_empty_check_has_keepalived_defaults(kind, before_retry):
     found = check(kind)
     assert found.name == kind
     assert found.timing == CheckTiming(delay_loop_s=60.0, retry=1, delay_before_retry_s=before_retry, warmup_s=60.0, alpha=False)
@@ -53,7 +53,7 @@ def test_timing_cascades_from_service_to_server_to_checker(kind, keyword, field,
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_other_settings_cascade_too(kind):
+def test_alpha_and_connect_timeout_are_inherited(kind):
     assert check(kind, "", "alpha").timing.alpha is True
     assert check(kind, "alpha off", "alpha", "alpha").timing.alpha is False
     assert check(kind, "", "", "connect_timeout 2").connect_timeout_s == 2.0
@@ -87,13 +87,25 @@ def test_a_checker_connects_to_its_declared_endpoint(kind, body, connect, bind):
 @pytest.mark.parametrize(
     ("service_port", "server_port", "forwarded", "checked", "reported"),
     [
-        ("443", "8443", {"NAT": 8443}, 8443, "{kind} cannot change the port: 443 is used; checks go to 8443"),
+        ("443", "8443", {"NAT": 8443}, 8443, "{kind} cannot change the port: 443 is used; health checks use port 8443"),
         ("443", "443", {}, 443, ""),
-        ("443", "", {}, 443, "TCP_CHECK goes to port 443, that of the service; keepalived's goes to port 0 and always fails"),
-        ("0", "80", {"NAT": 80}, 80, "{kind} cannot change the port: that of the packet is used; checks go to 80"),
+        (
+            "443",
+            "",
+            {},
+            443,
+            "TCP_CHECK has no port: the service's port 443 is used, whereas keepalived uses port 0 and always fails",
+        ),
+        (
+            "0",
+            "80",
+            {"NAT": 80},
+            80,
+            "{kind} cannot change the port: the original destination port is used; health checks use port 80",
+        ),
     ],
 )
-def test_a_checker_goes_to_the_port_that_the_server_declares(kind, service_port, server_port, forwarded, checked, reported):
+def test_check_uses_configured_port_of_real_server(kind, service_port, server_port, forwarded, checked, reported):
     result = compiled(
         f"virtual_server 192.0.2.1 {service_port} {{\nprotocol TCP\npersistence_timeout 9\nlb_kind {kind}\n"
         f"real_server 10.0.0.1 {server_port} {{\nTCP_CHECK {{\n}}\n}}\n}}"
@@ -117,28 +129,28 @@ def test_a_checker_goes_to_the_port_that_the_server_declares(kind, service_port,
         ("", "enable_sni", False),
     ],
 )
-def test_an_http_check_holds(kind, body, field, value):
+def test_http_keyword_sets_model_field(kind, body, field, value):
     assert getattr(check(kind, body), field) == value
 
 
-def test_only_ssl_get_is_over_tls_and_may_name_the_host():
+def test_only_ssl_get_uses_tls_and_sni():
     assert (check("HTTP_GET").tls, check("SSL_GET").tls) == (False, True)
     assert check("SSL_GET", "enable_sni").enable_sni is True
     assert check("SSL_GET", "enable_sni off").enable_sni is False
 
 
-def test_the_host_cascades():
+def test_virtualhost_is_inherited():
     assert check("HTTP_GET", "", "virtualhost b", "virtualhost c").virtualhost == "b"
     assert check("HTTP_GET", "", "", "virtualhost c").virtualhost == "c"
 
 
-def test_a_host_of_an_old_smtp_check_has_the_times_of_the_check_but_for_its_own():
+def test_smtp_check_host_inherits_timing_unless_overridden():
     of_check, of_host = server("SMTP_CHECK {\nconnect_port 25\nretry 5\ndelay_loop 7\nhost {\nretry 3\nalpha\n}\n}").checks
     assert (of_check.timing.retry, of_check.timing.delay_loop_s, of_check.timing.alpha) == (5, 7.0, False)
     assert (of_host.timing.retry, of_host.timing.delay_loop_s, of_host.timing.alpha) == (3, 7.0, True)
 
 
-def test_the_old_spelling_of_retry_works_with_a_warning():
+def test_nb_get_retry_sets_retry_with_warning():
     assert check("HTTP_GET", "nb_get_retry 4").timing.retry == 4
     assert messages(with_server(checker("HTTP_GET", "nb_get_retry 4"))) == ["warning: 'nb_get_retry' is deprecated"]
 
@@ -167,11 +179,11 @@ def test_checkers_of_a_server_keep_their_order():
         ),
     ],
 )
-def test_a_page_is_read(body, expected):
+def test_url_block_is_parsed(body, expected):
     assert url(body)[0] == expected
 
 
-def test_quotes_of_one_expression_are_not_those_of_another():
+def test_quoted_and_unquoted_regex_are_parsed_independently():
     without, within = url("path /\nregex 'abc'")[0], url("path /\nregex \"'abc'\"")[0]
     assert (without.regex, within.regex) == ("abc", "'abc'")
 
@@ -179,45 +191,45 @@ def test_quotes_of_one_expression_are_not_those_of_another():
 @pytest.mark.parametrize(
     ("body", "reported"),
     [
-        ("status_code 200", "error: 'url' without a path: left out"),
+        ("status_code 200", "error: the url block has no path: ignored"),
         ("path", "missing: 'path' needs a path"),
-        ('path "/a b"', "error: a path has no blanks or control characters"),
-        ('path "/a\tb"', "error: a path has no blanks or control characters"),
+        ('path "/a b"', "error: the path contains spaces or control characters"),
+        ('path "/a\tb"', "error: the path contains spaces or control characters"),
     ],
 )
-def test_a_page_without_a_path_is_left_out(body, reported):
+def test_url_without_valid_path_is_ignored(body, reported):
     result = with_server(f"HTTP_GET {{\nurl {{\n{body}\n}}\nurl {{\npath /sound\n}}\n}}")
     assert reported in messages(result)
     assert result.configuration.virtual_servers[0].real_servers[0].checks[0].urls == (Url(path="/sound"),)
 
 
 @pytest.mark.parametrize("code", ["99", "600", "1000", "500-600", "2xx", "300-200", "200-", "-299", "200-2x", "20²"])
-def test_what_is_no_status_code_is_left_out_and_the_others_stand(code):
+def test_invalid_status_code_is_ignored_and_others_apply(code):
     body = f"path /\nstatus_code {code} 204"
     result = with_server(f"HTTP_GET {{\nurl {{\n{body}\n}}\n}}")
-    assert messages(result) == [f"error: '{code}' is not a status code or range: left out"]
+    assert messages(result) == [f"error: invalid status code or range '{code}': ignored"]
     assert result.findings.items[0].place.column == len("status_code ") + 1
     assert url(body)[0] == Url(path="/", status_codes=((204, 204),))
 
 
-def test_a_missing_status_code_costs_its_line_alone():
+def test_missing_status_code_rejects_only_its_line():
     assert messages(with_server("HTTP_GET {\nurl {\npath /\nstatus_code\n}\n}")) == ["error: 'status_code' needs a status code"]
 
 
 @pytest.mark.parametrize("digest", ["9b3a", "9b3a0c85a887a256d6939da88aabd8cg", "9b3a0c85a887a256d6939da88aabd8cd0"])
-def test_what_is_no_digest_is_rejected(digest):
+def test_invalid_digest_is_rejected(digest):
     body = f"path /\ndigest {digest}"
-    assert messages(with_server(f"HTTP_GET {{\nurl {{\n{body}\n}}\n}}")) == [f"error: '{digest}' is not an MD5 digest"]
+    assert messages(with_server(f"HTTP_GET {{\nurl {{\n{body}\n}}\n}}")) == [f"error: invalid MD5 digest '{digest}'"]
 
 
 @pytest.mark.parametrize("kind", ["HTTP_GET", "SSL_GET"])
-def test_an_http_check_without_a_page_is_left_out_and_its_neighbours_stand(kind):
+def test_http_check_without_url_is_ignored_and_other_checks_remain(kind):
     result = with_server(f"{kind} {{\n}}\nTCP_CHECK {{\n}}")
-    assert messages(result) == [f"error: {kind} without a url: left out"]
+    assert messages(result) == [f"error: {kind} has no url: the check is ignored"]
     assert [found.name for found in result.configuration.virtual_servers[0].real_servers[0].checks] == ["TCP_CHECK"]
 
 
-def test_a_status_code_of_many_digits_is_rejected_not_raised():
+def test_very_long_status_code_is_rejected_without_exception():
     assert url(f"path /\nstatus_code {'9' * 5000}")[0].status_codes == ()
 
 
@@ -240,7 +252,7 @@ def test_a_check_without_a_port_is_reported():
         ("bind_port", 1, 65535, 1),
     ],
 )
-def test_numbers_of_every_checker_have_a_range(keyword, low, high, step):
+def test_numeric_check_keywords_enforce_their_range(keyword, low, high, step):
     values = (low - step, low, high, high + step)
     assert [out_of_range(with_server("\n".join(checker(kind, f"{keyword} {value}") for kind in KINDS))) for value in values] == [
         True,
@@ -251,7 +263,7 @@ def test_numbers_of_every_checker_have_a_range(keyword, low, high, step):
 
 
 @pytest.mark.parametrize(("value", "wrong"), [(-1, True), (0, False), (2**32 - 1, False), (2**32, True)])
-def test_the_old_spelling_of_retry_has_the_same_range(value, wrong):
+def test_nb_get_retry_has_range_of_retry(value, wrong):
     assert out_of_range(with_server(checker("HTTP_GET", f"nb_get_retry {value}"))) is wrong
 
 
@@ -266,23 +278,23 @@ def test_the_old_spelling_of_retry_has_the_same_range(value, wrong):
         ("", "SSL {\ncertificate /etc/me.pem\n}", False, True),
     ],
 )
-def test_certificates_are_verified_where_the_file_names_an_authority_or_says_so(body, outside, verifies, noted):
+def test_certificates_are_verified_with_ca_or_verify_on(body, outside, verifies, noted):
     result = with_server(checker("SSL_GET", body), outside=outside)
     assert result.configuration.virtual_servers[0].real_servers[0].checks[0].verify is verifies
     assert any("accepts any certificate" in message for message in messages(result)) is noted
 
 
-def test_a_certificate_of_ours_has_a_key_and_a_password_that_no_message_shows():
+def test_client_key_and_password_require_certificate_and_are_not_leaked():
     block = "SSL {\ncertificate /etc/me.pem\nkey /etc/me.key\npassword sesame\nca /etc/ca.pem\n}"
     found = with_server("", outside=block).configuration.tls
     assert found == TlsClient("/etc/ca.pem", "/etc/me.pem", "/etc/me.key", "sesame")
     alone = with_server("", outside="SSL {\npassword sesame\nkey /etc/me.key\n}")
     assert alone.configuration.tls == TlsClient()
-    assert messages(alone) == ["warning: 'key' without a certificate: ignored"]
+    assert messages(alone) == ["warning: 'key' requires a certificate: ignored"]
 
 
 @pytest.mark.parametrize("reply", ["00 XX 02", "00XX02", '"00 XX 02"', '"00 XX" 02'])
-def test_the_blanks_of_a_reply_are_no_digits_whether_in_quotes_or_not(reply):
+def test_spaces_in_require_reply_are_ignored_with_or_without_quotes(reply):
     text = f"virtual_server 10.0.0.9 53 {{\nreal_server 10.0.0.1 53 {{\nUDP_CHECK {{\nrequire_reply {reply}\n}}\n}}\n}}"
     (check,) = compile_text(text, "f").configuration.virtual_servers[0].real_servers[0].checks
     assert (check.reply, check.ignored) == (b"\0\0\2", b"\0\xff\0")

@@ -1,4 +1,4 @@
-"""Groups of virtual addresses, firewall marks, and pools of source addresses."""
+"""Tests for virtual server groups, firewall marks and local address groups."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def tcp(address: str, port: int = 80) -> ServiceKey:
         ("fwmark 4 inet", [ServiceKey.of_mark(4)]),
     ],
 )
-def test_a_line_of_a_group_is_one_or_more_services(line: str, keys: list[ServiceKey]) -> None:
+def test_group_line_expands_to_service_keys(line: str, keys: list[ServiceKey]) -> None:
     text = group(line)
     assert list(only(text.replace("10.0.0.1", "fd00::1") if ":" in str(keys[0].endpoint.address) else text).keys) == keys
 
@@ -54,23 +54,26 @@ def test_a_line_of_a_group_is_one_or_more_services(line: str, keys: list[Service
     [
         ("host 80", "error: 'host' is not an IP address"),
         ("192.0.2.1 http", "error: 'http' is not a port number"),
-        ("192.0.2.1 81-80", "error: 81-80 is not a range of ports"),
-        ("192.0.2.1 0-80", "error: 0-80 is not a range of ports"),
-        ("192.0.2.1 80-65536", "error: 80-65536 is not a range of ports"),
-        ("192.0.2.0/24 1-65535", f"error: the line has 16776960 members: at most {MAX_MEMBERS}"),
-        ("192.0.2.9-3 80", "error: the range 192.0.2.9-3 ends before it begins"),
+        ("192.0.2.1 81-80", "error: invalid port range 81-80"),
+        ("192.0.2.1 0-80", "error: invalid port range 0-80"),
+        ("192.0.2.1 80-65536", "error: invalid port range 80-65536"),
+        ("192.0.2.0/24 1-65535", f"error: the line has 16776960 members: the maximum is {MAX_MEMBERS}"),
+        ("192.0.2.9-3 80", "error: invalid range 192.0.2.9-3: the end is below the start"),
         ("192.0.2.9-256 80", "error: '256' is not the end of a range"),
-        ("192.0.2.9-2001:db8::1 80", "error: 192.0.2.9 and 2001:db8::1 are of different IP versions"),
+        ("192.0.2.9-2001:db8::1 80", "error: 192.0.2.9 and 2001:db8::1 have different IP versions"),
         ("192.0.2.9- 80", "error: '' is not the end of a range"),
-        ("10.0.0.0/8 80", f"error: 10.0.0.0/8 is 16777216 addresses: at most {MAX_MEMBERS}"),
-        ("10.0.0.0-10.255.255.255 80", f"error: 10.0.0.0-10.255.255.255 is 16777216 addresses: at most {MAX_MEMBERS}"),
-        ("10.0.0.0/33 80", "error: '10.0.0.0/33' is not a network"),
+        ("10.0.0.0/8 80", f"error: 10.0.0.0/8 contains 16777216 addresses: the maximum is {MAX_MEMBERS}"),
+        (
+            "10.0.0.0-10.255.255.255 80",
+            f"error: 10.0.0.0-10.255.255.255 contains 16777216 addresses: the maximum is {MAX_MEMBERS}",
+        ),
+        ("10.0.0.0/33 80", "error: invalid network '10.0.0.0/33'"),
         ("fwmark", "missing: 'virtual_server_group' needs a firewall mark"),
         ("fwmark 0", "error: 0 is out of range"),
         ("fwmark 1 ipx", "error: 'ipx' is not an IP version"),
     ],
 )
-def test_a_bad_line_of_a_group_is_reported_and_the_rest_stands(line: str, reported: str) -> None:
+def test_invalid_group_line_is_reported_and_other_lines_apply(line: str, reported: str) -> None:
     result = compiled(group(f"192.0.2.77 80\n{line}"))
     assert messages(result) == [reported]
     assert result.configuration.virtual_servers[0].keys == (tcp("192.0.2.77"),)
@@ -81,39 +84,43 @@ def test_a_bad_line_of_a_group_is_reported_and_the_rest_stands(line: str, report
     [
         (
             "192.0.2.9/31 80",
-            "warning: '192.0.2.9/31' is taken for the network 192.0.2.8/31; keepalived leaves the line out",
+            "warning: '192.0.2.9/31' is treated as the network 192.0.2.8/31; keepalived ignores the line",
             (tcp("192.0.2.8"), tcp("192.0.2.9")),
         ),
-        ("192.0.2.9-9 80", "warning: '192.0.2.9-9' is a single address; keepalived leaves the line out", (tcp("192.0.2.9"),)),
+        (
+            "192.0.2.9-9 80",
+            "warning: the range '192.0.2.9-9' contains a single address; keepalived ignores the line",
+            (tcp("192.0.2.9"),),
+        ),
     ],
 )
-def test_a_line_that_keepalived_leaves_out_is_used_with_a_warning(line, reported, keys) -> None:
+def test_line_ignored_by_keepalived_is_used_with_warning(line, reported, keys) -> None:
     result = compiled(group(line))
     assert messages(result) == [reported]
     assert result.configuration.virtual_servers[0].keys == keys
 
 
-def test_a_group_too_large_is_left_out() -> None:
+def test_oversized_group_is_ignored() -> None:
     result = compiled(group("10.0.0.0/18 80\n10.1.0.0 80"))
     assert set(messages(result)) == {
-        "error: 'G' has 16385 members: at most 16384",
-        "error: virtual_server_group 'G' does not exist or lists nothing: the virtual server is left out",
-        "fatal: nothing to run: every vrrp_instance and virtual_server was left out",
+        "error: group 'G' has 16385 members: the maximum is 16384",
+        "error: virtual_server_group 'G' does not exist or is empty: the virtual server is ignored",
+        "fatal: nothing to run: every vrrp_instance and virtual_server is ignored",
     }
 
 
-def test_a_group_of_both_ip_versions_uses_that_of_its_first() -> None:
+def test_mixed_group_uses_ip_version_of_first_member() -> None:
     result = compiled(group("192.0.2.1 80\n2001:db8::1 80"))
-    assert messages(result) == ["error: group 'G' mixes IP versions: only IPv4 is used, as of its first member"]
+    assert messages(result) == ["error: group 'G' mixes IP versions: only IPv4, the version of its first member, is used"]
     assert result.configuration.virtual_servers[0].keys == (tcp("192.0.2.1"),)
 
 
-def test_a_group_is_named_as_keepalived_does_and_keeps_its_first_endpoint() -> None:
+def test_group_service_has_keepalived_name_and_first_endpoint() -> None:
     service = only(group("192.0.2.1 80\n192.0.2.2 80"))
     assert (service.name, service.group, service.endpoint) == ("[G]:0", "G", Endpoint("192.0.2.1", 80))
 
 
-def test_a_groups_servers_have_no_port_of_their_own_unless_they_say_so() -> None:
+def test_group_server_has_no_port_unless_configured() -> None:
     text = group("192.0.2.1 80").replace(SERVER, SERVER + "real_server 10.0.0.2 8080 {\nTCP_CHECK {\n}\n}\n")
     servers = only(text).real_servers
     assert servers[0] == RealServer(endpoint=Endpoint("10.0.0.1"))
@@ -121,21 +128,21 @@ def test_a_groups_servers_have_no_port_of_their_own_unless_they_say_so() -> None
     assert servers[1].checks[0].connect == Endpoint("10.0.0.2", 8080)
 
 
-def test_a_check_of_a_groups_server_asks_the_first_members_port() -> None:
+def test_check_of_group_server_uses_first_member_port() -> None:
     text = group("192.0.2.1 81\n192.0.2.1 82").replace(SERVER, "real_server 10.0.0.2 {\nTCP_CHECK {\n}\n}\n")
     assert only(text).real_servers[0].checks[0].connect == Endpoint("10.0.0.2", 81)
 
 
 def test_an_address_belongs_to_one_virtual_server() -> None:
     result = compiled(group("192.0.2.1-3 80") + f"virtual_server 192.0.2.3 80 {{\nprotocol TCP\n{SERVER}}}\n")
-    assert messages(result) == ["error: TCP 192.0.2.3:80 belongs to virtual server [G]:0 already: [192.0.2.3]:tcp:80 is left out"]
+    assert messages(result) == ["error: TCP 192.0.2.3:80 already belongs to virtual server [G]:0: [192.0.2.3]:tcp:80 is ignored"]
     assert len(result.configuration.virtual_servers) == 1
 
 
 # -- firewall marks ----------------------------------------------------------------------------------------------------
 
 
-def test_a_mark_is_named_as_keepalived_does() -> None:
+def test_fwmark_service_has_keepalived_name() -> None:
     service = only(f"virtual_server fwmark 9 {{\n{SERVER}}}\n")
     assert service.name == "FWM 9"
     assert service.keys == (ServiceKey.of_mark(9),)
@@ -151,24 +158,24 @@ def test_a_mark_is_named_as_keepalived_does() -> None:
         ("ip_family inet", "10.0.0.1", False),
     ],
 )
-def test_the_ip_version_of_a_mark_is_declared_or_its_servers(family: str, server: str, ipv6: bool) -> None:
+def test_fwmark_ip_version_comes_from_ip_family_or_servers(family: str, server: str, ipv6: bool) -> None:
     service = only(f"virtual_server fwmark 9 {{\n{family}\nreal_server {server} {{\n}}\n}}\n")
     assert service.keys == (ServiceKey.of_mark(9, ipv6=ipv6),)
 
 
-def test_a_mark_takes_every_protocol() -> None:
+def test_fwmark_service_ignores_protocol() -> None:
     result = compiled(f"virtual_server fwmark 9 {{\nprotocol UDP\nops\n{SERVER}}}\n")
-    assert messages(result) == ["warning: a firewall mark's service takes every protocol: 'protocol' is ignored"]
+    assert messages(result) == ["warning: a firewall-mark service matches every protocol: 'protocol' is ignored"]
     assert result.configuration.virtual_servers[0].one_packet
 
 
-def test_a_check_without_a_port_behind_a_mark_is_reported() -> None:
+def test_check_without_port_in_fwmark_service_is_reported() -> None:
     result = compiled("virtual_server fwmark 9 {\nreal_server 10.0.0.1 {\nTCP_CHECK {\n}\n}\n}\n")
     assert messages(result) == ["warning: TCP_CHECK has no port to connect to: it can never pass"]
 
 
 @pytest.mark.parametrize(("first", "second", "both"), [("1", "2", True), ("1", "1", False)])
-def test_a_mark_is_served_once(first: str, second: str, both: bool) -> None:
+def test_duplicate_fwmark_yields_one_service(first: str, second: str, both: bool) -> None:
     text = f"virtual_server fwmark {first} {{\n{SERVER}}}\nvirtual_server fwmark {second} {{\n{SERVER}}}\n"
     assert len(compiled(text).configuration.virtual_servers) == 1 + both
 
@@ -176,15 +183,15 @@ def test_a_mark_is_served_once(first: str, second: str, both: bool) -> None:
 # -- source addresses --------------------------------------------------------------------------------------------------
 
 
-def test_a_pool_of_source_addresses_is_named_by_the_service() -> None:
+def test_laddr_group_name_selects_source_addresses() -> None:
     text = (
         "local_address_group L {\n192.0.2.7-8 eth0\n192.0.2.7\n}\n"
         f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\nlb_kind FULLNAT\nladdr_group_name L\n{SERVER}}}\n"
     )
     result = compiled(text)
     assert messages(result) == [
-        "warning: interface 'eth0' is ignored: the address is used where the node has it",
-        "warning: 192.0.2.7:0 is listed twice: the second is left out",
+        "warning: interface 'eth0' is ignored: the address is used on whichever interface has it",
+        "warning: duplicate member 192.0.2.7:0: ignored",
     ]
     (service,) = result.configuration.virtual_servers
     assert service.local_addresses == ("192.0.2.7", "192.0.2.8")
@@ -193,12 +200,12 @@ def test_a_pool_of_source_addresses_is_named_by_the_service() -> None:
 
 def test_the_first_of_two_groups_with_one_name_is_used() -> None:
     result = compiled("virtual_server_group G {\n192.0.2.9 80\n}\n" + group("192.0.2.1 80"))
-    assert messages(result) == ["error: virtual_server_group 'G' is there already: the first one counts"]
+    assert messages(result) == ["error: duplicate virtual_server_group 'G': ignored"]
     assert result.configuration.virtual_servers[0].keys == (tcp("192.0.2.9"),)
 
 
 @pytest.mark.parametrize("method", ["lb_kind TUN", "lvs_method TUN type ipip"])
-def test_a_group_of_both_ip_versions_is_used_whole_where_every_server_is_reached_by_a_tunnel(method: str) -> None:
+def test_mixed_group_is_kept_if_all_servers_use_tunnels(method: str) -> None:
     text = group("192.0.2.1 80\n2001:db8::1 80").replace("protocol TCP\n", f"protocol TCP\n{method}\n")
     service = only(text)
     assert service.keys == (tcp("192.0.2.1"), tcp("2001:db8::1"))
@@ -206,7 +213,7 @@ def test_a_group_of_both_ip_versions_is_used_whole_where_every_server_is_reached
     assert lengths == [32, 128]
 
 
-def test_one_server_without_a_tunnel_is_one_too_many_for_a_mixed_group() -> None:
+def test_mixed_group_is_reported_if_one_server_has_no_tunnel() -> None:
     text = group("192.0.2.1 80\n2001:db8::1 80").replace(
         "protocol TCP\n", "protocol TCP\nlb_kind TUN\nsorry_server 192.0.2.9 80\n"
     )
@@ -215,7 +222,7 @@ def test_one_server_without_a_tunnel_is_one_too_many_for_a_mixed_group() -> None
     assert any("mixes IP versions" in message for message in messages(compiled(nat)))
 
 
-def test_the_method_of_the_sorry_server_counts_for_a_mixed_group() -> None:
+def test_sorry_server_method_affects_mixed_group() -> None:
     text = group("192.0.2.1 80\n2001:db8::1 80").replace(
         "protocol TCP\n", "protocol TCP\nlb_kind TUN\nsorry_server 192.0.2.9 80\n"
     )
@@ -228,7 +235,7 @@ def test_the_method_of_the_sorry_server_counts_for_a_mixed_group() -> None:
 
 
 @pytest.mark.parametrize("kind", ["DR", "TUN"])
-def test_all_servers_of_a_group_are_reached_at_the_port_that_the_client_asked(kind: str) -> None:
+def test_dr_and_tun_servers_of_group_keep_client_port(kind: str) -> None:
     servers = "".join(f"real_server 10.0.0.{number} 80 {{\n}}\n" for number in (1, 2, 3))
     text = group("192.0.2.1 80").replace("protocol TCP\n", f"protocol TCP\nlb_kind {kind}\n").replace(SERVER, servers)
     assert [server.endpoint for server in only(text).real_servers] == [Endpoint(f"10.0.0.{number}", 0) for number in (1, 2, 3)]
@@ -238,25 +245,23 @@ def test_all_servers_of_a_group_are_reached_at_the_port_that_the_client_asked(ki
     ("plane", "kind", "mixes"), [("auto", "FULLNAT", True), ("proxy", "NAT", True), ("auto", "NAT", False), ("auto", "DR", False)]
 )
 @pytest.mark.parametrize("lines", ["2001:db8::1 80", "192.0.2.1 80\n2001:db8::1 80"])
-def test_ipv6_is_in_front_of_ipv4_servers_only_by_words_that_keepalived_lacks(
-    plane: str, kind: str, mixes: bool, lines: str
-) -> None:
+def test_ipv6_to_ipv4_requires_fullnat_or_proxy_data_plane(plane: str, kind: str, mixes: bool, lines: str) -> None:
     text = f"global_defs {{\ndata_plane {plane}\n}}\n" + group(lines).replace("protocol TCP\n", f"protocol TCP\nlb_kind {kind}\n")
     assert only(text).translates_versions is mixes
     assert any("IP versions" in message for message in messages(compiled(text))) is not mixes
 
 
-def test_each_port_of_a_range_goes_to_the_same_port_of_a_server_that_names_none() -> None:
+def test_port_range_maps_to_same_ports_on_server_without_port() -> None:
     table = PoolMachine(only(group("192.0.2.1 8000-8002")), 0.0).desired()
     assert [(entry.service.key.endpoint.port, entry.servers[0].endpoint.port) for entry in table] == [
         (8000 + n,) * 2 for n in range(3)
     ]
 
 
-def test_a_range_of_ports_outside_of_a_group_is_told_where_it_belongs() -> None:
+def test_port_range_outside_group_gets_note() -> None:
     result = compiled(f"virtual_server 192.0.2.1 80-90 {{\nprotocol TCP\n{SERVER}}}\n")
-    assert "note: a range of ports needs a virtual_server_group" in messages(result)
+    assert "note: a port range requires a virtual_server_group" in messages(result)
 
 
 def test_a_second_port_on_a_line_is_reported() -> None:
-    assert messages(compiled(group("192.0.2.1 80 443"))) == ["warning: '443' and what follows on this line is ignored"]
+    assert messages(compiled(group("192.0.2.1 80 443"))) == ["warning: '443' and the rest of the line are ignored"]

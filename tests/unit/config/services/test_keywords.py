@@ -54,7 +54,7 @@ from tests.unit.config.compile_shortcuts import (
         ("", "smtp_alert", False),
     ],
 )
-def test_a_service_holds(body, field, value):
+def test_service_keyword_sets_model_field(body, field, value):
     assert messages(with_service(body, SECURED)) == []
     assert getattr(service(body), field) == value
 
@@ -63,11 +63,11 @@ IGNORED = "are not supported by this version: ignored"
 
 
 @pytest.mark.parametrize("name", SCHEDULERS)
-def test_every_scheduler_can_be_named(name):
+def test_every_scheduler_is_accepted(name):
     assert service(f"lb_algo {name}").scheduler == name
 
 
-HOLES = "error: '%s' has holes for a netmask: an address is a client, unlike in keepalived"
+HOLES = "error: netmask '%s' is not contiguous: persistence is per address, unlike in keepalived"
 
 
 @pytest.mark.parametrize(
@@ -75,92 +75,97 @@ HOLES = "error: '%s' has holes for a netmask: an address is a client, unlike in 
     [
         ("lb_algo loadbalance", "error: 'loadbalance' is not a scheduler", "scheduler", "wlc"),
         ("lb_kind LOCAL", "error: 'LOCAL' is not a forwarding method", "forwarding", Forwarding.NAT),
-        ("lb_kind TUN type gue", "error: a GUE tunnel needs a port: a tunnel of type ipip is used", "forwarding", Forwarding.TUN),
+        ("lb_kind TUN type gue", "error: a GUE tunnel needs a port: using a tunnel of type ipip", "forwarding", Forwarding.TUN),
         (
             "lb_kind TUN type l2tp",
-            "error: 'l2tp' is not a kind of tunnel: a tunnel of type ipip is used",
+            "error: 'l2tp' is not a tunnel type: using a tunnel of type ipip",
             "forwarding",
             Forwarding.TUN,
         ),
         (
             "lb_kind TUN fast",
-            "error: 'fast' is not an option of a tunnel: a tunnel of type ipip is used",
+            "error: 'fast' is not a tunnel option: using a tunnel of type ipip",
             "forwarding",
             Forwarding.TUN,
         ),
         (
             "lb_kind TUN csum",
-            "warning: a tunnel of type ipip has no checksum: ignored",
+            "warning: a tunnel of type ipip has no checksum: the checksum option is ignored",
             "tunnel",
             Tunnel(),
         ),
         (
             "lb_kind TUN port 6080",
-            "warning: a tunnel of type ipip has no port: ignored",
+            "warning: a tunnel of type ipip has no port: the port is ignored",
             "tunnel",
             Tunnel(),
         ),
-        ("ops", "warning: ops is for UDP alone: ignored", "one_packet", False),
+        ("ops", "warning: ops applies only to UDP: ignored", "one_packet", False),
         (
             "laddr_group_name L",
             "error: local_address_group 'L' does not exist: the node's own address is used",
             "local_addresses",
             (),
         ),
-        ("persistence_timeout 0", "warning: persistence_timeout 0 means off", "persistence_timeout_s", 0),
+        ("persistence_timeout 0", "warning: persistence_timeout 0 disables persistence", "persistence_timeout_s", 0),
         ("persistence_timeout 2678401", "error: 2678401 is out of range", "persistence_timeout_s", 0),
         ("persistence_timeout 9\npersistence_granularity 255.0.255.0", HOLES % "255.0.255.0", "persistence_granularity", 32),
         ("persistence_timeout 9\npersistence_granularity 129", HOLES % "129", "persistence_granularity", 32),
-        ("persistence_granularity none", "error: 'none' is not a netmask", "persistence_timeout_s", 0),
-        ("warmup off", "error: 'off' is not a time: 0 is used, as in keepalived", "quorum", 1),
-        ("quorum 0", "warning: quorum 0 would never be lost: 1 is used", "quorum", 1),
-        ("quorum 2", "warning: quorum 2 is above the total weight 1: 1 is used", "quorum", 1),
-        ("quorum 5", "warning: quorum 5 is above the total weight 1: 1 is used", "quorum", 1),
+        ("persistence_granularity none", "error: invalid netmask 'none'", "persistence_timeout_s", 0),
+        ("warmup off", "error: 'off' is not a valid time: using 0, as in keepalived", "quorum", 1),
+        ("quorum 0", "warning: quorum 0 could never be lost: 1 is used", "quorum", 1),
+        ("quorum 2", "warning: quorum 2 exceeds the total weight 1: 1 is used", "quorum", 1),
+        ("quorum 5", "warning: quorum 5 exceeds the total weight 1: 1 is used", "quorum", 1),
         ("quorum many", "error: 'many' is not a quorum", "quorum", 1),
-        ("lb_algo RR", "error: 'RR' is not a scheduler: case counts, in keepalived too", "scheduler", "wlc"),
-        ("lb_kind dr", "error: 'dr' is not a forwarding method: case counts, in keepalived too", "forwarding", Forwarding.NAT),
+        ("lb_algo RR", "error: 'RR' is not a scheduler: values are case-sensitive, as in keepalived", "scheduler", "wlc"),
+        (
+            "lb_kind dr",
+            "error: 'dr' is not a forwarding method: values are case-sensitive, as in keepalived",
+            "forwarding",
+            Forwarding.NAT,
+        ),
         (
             "lb_kind FNAT",
-            "note: 'FNAT', the word of DPVS, is FULLNAT here; keepalived ignores the line",
+            "note: 'FNAT' (DPVS syntax) is treated as FULLNAT; keepalived ignores the line",
             "forwarding",
             Forwarding.FULLNAT,
         ),
-        ("alpha 1", "note: 'alpha' takes no argument: '1' is ignored, in keepalived too", "alpha", True),
-        ("alpha off", "warning: 'alpha' takes no argument: 'off' is ignored, in keepalived too", "alpha", True),
-        ("omega no", "warning: 'omega' takes no argument: 'no' is ignored, in keepalived too", "omega", True),
+        ("alpha 1", "note: 'alpha' takes no argument: '1' is ignored, as in keepalived", "alpha", True),
+        ("alpha off", "warning: 'alpha' takes no argument: 'off' is ignored, as in keepalived", "alpha", True),
+        ("omega no", "warning: 'omega' takes no argument: 'no' is ignored, as in keepalived", "omega", True),
         (
             "sh-port",
-            "warning: 'sh-port' counts only below 'lb_algo sh': ignored, in keepalived too",
+            "warning: 'sh-port' is ignored because it must come after 'lb_algo sh', as in keepalived",
             "scheduler_flags",
             (),
         ),
         (
             "mh-fallback\nlb_algo mh",
-            "warning: 'mh-fallback' counts only below 'lb_algo mh': ignored, in keepalived too",
+            "warning: 'mh-fallback' is ignored because it must come after 'lb_algo mh', as in keepalived",
             "scheduler_flags",
             (),
         ),
         (
             "sorry_server_inhibit\nsorry_server 10.0.0.9 80",
-            "warning: 'sorry_server_inhibit' counts only below 'sorry_server': ignored, in keepalived too",
+            "warning: 'sorry_server_inhibit' is ignored because it must come after 'sorry_server', as in keepalived",
             "sorry_server_inhibit",
             False,
         ),
         (
             "persistence_granularity 255.255.255.0",
-            "note: persistence_granularity turns persistence on, as in keepalived: 360 s is used",
+            "note: persistence_granularity enables persistence, as in keepalived: a timeout of 360 s is used",
             "persistence_timeout_s",
             360,
         ),
         (
             "persistence_timeout 9\npersistence_granularity 24",
-            "warning: 24 is taken for a prefix length; keepalived takes it for the netmask 0.0.0.24",
+            "warning: 24 is treated as a prefix length; keepalived treats it as the netmask 0.0.0.24",
             "persistence_granularity",
             24,
         ),
         (
             "persistence_timeout 9\npersistence_granularity 64",
-            "warning: 64 is taken for a prefix length; keepalived takes it for the netmask 0.0.0.64",
+            "warning: 64 is treated as a prefix length; keepalived treats it as the netmask 0.0.0.64",
             "persistence_granularity",
             32,
         ),
@@ -169,7 +174,7 @@ HOLES = "error: '%s' has holes for a netmask: an address is a client, unlike in 
         ("weight 9\nquorum 5\nhysteresis 5", "warning: hysteresis must be below the quorum: 4 is used", "hysteresis", 4),
         (
             "weight 9\nquorum 7\nhysteresis 4",
-            "warning: quorum 7 with hysteresis 4 is gained at weight 11; all servers have 9",
+            "warning: quorum 7 with hysteresis 4 requires weight 11, but the total weight is 9",
             "hysteresis",
             4,
         ),
@@ -179,7 +184,7 @@ HOLES = "error: '%s' has holes for a netmask: an address is a client, unlike in 
         ("nat_mask 24", f"warning: keyword 'nat_mask' is ignored: {REMOVED['nat_mask']}", "quorum", 1),
     ],
 )
-def test_what_is_odd_in_a_service_is_reported_and_the_rest_stands(body, reported, field, value):
+def test_invalid_service_line_is_reported_and_other_settings_apply(body, reported, field, value):
     assert messages(with_service(body)) == [reported]
     assert getattr(service(body), field) == value
 
@@ -197,15 +202,15 @@ SERVER = "real_server 10.0.0.1 80 {\n}"
         (f"virtual_server fwmark 0 {{\n{SERVER}\n}}", "error: 0 is out of range"),
         (
             f"virtual_server group G {{\nprotocol TCP\n{SERVER}\n}}",
-            "error: virtual_server_group 'G' does not exist or lists nothing: the virtual server is left out",
+            "error: virtual_server_group 'G' does not exist or is empty: the virtual server is ignored",
         ),
         (
             "virtual_server 192.0.2.2 80 {\nprotocol TCP\n}",
-            "warning: virtual server 192.0.2.2:80 has no real server: left out, as in keepalived",
+            "warning: virtual server 192.0.2.2:80 has no real server: ignored, as in keepalived",
         ),
     ],
 )
-def test_a_service_that_cannot_run_is_left_out_and_its_neighbours_stand(text, reported):
+def test_unusable_service_is_ignored_and_others_remain(text, reported):
     result = with_service("", text)
     assert messages(result) == [reported]
     assert [found.name for found in result.configuration.virtual_servers] == ["[192.0.2.1]:tcp:80"]
@@ -214,7 +219,7 @@ def test_a_service_that_cannot_run_is_left_out_and_its_neighbours_stand(text, re
 def test_a_service_without_protocol_is_udp_with_a_warning():
     result = compiled(f"virtual_server 192.0.2.1 53 {{\n{SERVER}\n}}")
     assert result.configuration.virtual_servers[0].protocol is Protocol.UDP
-    assert messages(result) == ["warning: 'protocol' is not given: UDP is used, as keepalived does"]
+    assert messages(result) == ["warning: 'protocol' is not set: UDP is used, as in keepalived"]
 
 
 def test_one_address_and_port_may_serve_two_protocols():
@@ -237,21 +242,21 @@ def test_a_sorry_server_alone_makes_a_service():
         ("", "persistence_timeout 0", 360, True),
     ],
 )
-def test_a_service_of_every_port_is_persistent(port, timeout, expected, warned):
+def test_all_ports_service_is_persistent(port, timeout, expected, warned):
     result = compiled(f"virtual_server 192.0.2.1 {port} {{\nprotocol TCP\n{timeout}\n{SERVER}\n}}")
     assert result.configuration.virtual_servers[0].persistence_timeout_s == expected
-    assert ("warning: a service of every port must be persistent: 360 s is used" in messages(result)) is warned
+    assert ("warning: a service on all ports must be persistent: a timeout of 360 s is used" in messages(result)) is warned
 
 
 @pytest.mark.parametrize("words", ["dev eth0", "tcp"])
-def test_words_behind_a_service_s_port_are_ignored_with_a_warning_at_the_first(words):
+def test_extra_words_after_service_port_are_ignored_with_warning(words):
     result = compiled(f"virtual_server 192.0.2.1 80 {words} {{\nprotocol TCP\n{SERVER}\n}}")
-    assert messages(result) == [f"warning: '{words}' behind a virtual server is ignored"]
+    assert messages(result) == [f"warning: '{words}' at the end of the virtual_server line is ignored"]
     assert result.findings.items[0].place.column == 29
     assert len(result.configuration.virtual_servers) == 1
 
 
-def test_granularity_of_an_ipv6_service_goes_to_128():
+def test_ipv6_granularity_defaults_to_128():
     text = "virtual_server 2001:db8::1 80 {\nprotocol TCP\n%s\nreal_server 2001:db8::2 80 {\n}\n}"
     found = [
         compiled(text % line).configuration.virtual_servers[0].persistence_granularity
@@ -290,7 +295,7 @@ def test_granularity_of_an_ipv6_service_goes_to_128():
         ("", "smtp_alert off", "smtp_alert", True),
     ],
 )
-def test_a_real_server_holds_its_own_or_its_service_s(body, around, field, value):
+def test_real_server_setting_is_own_or_inherited(body, around, field, value):
     assert messages(with_server(body, around, SECURED)) == []
     assert getattr(server(body, around), field) == value
 
@@ -314,11 +319,11 @@ def test_services_and_servers_inherit_global_mail_settings(defaults, of_service,
     assert service("smtp_alert off", outside).smtp_alert is False
 
 
-def test_thresholds_the_wrong_way_round_are_both_ignored():
+def test_inverted_thresholds_are_both_ignored():
     result = with_server("uthreshold 5\nlthreshold 6")
     (found,) = result.configuration.virtual_servers[0].real_servers
     assert (found.upper_threshold, found.lower_threshold) == (0, 0)
-    assert messages(result) == ["error: lthreshold is above uthreshold: both are ignored"]
+    assert messages(result) == ["error: lthreshold exceeds uthreshold: both are ignored"]
 
 
 @pytest.mark.parametrize(
@@ -342,17 +347,17 @@ def test_only_nat_changes_the_port(kind, port, expected, warned):
     ("members", "warned"),
     [("192.0.2.1 80\n192.0.2.2 80", False), ("192.0.2.1 80\n192.0.2.1 443", True), ("192.0.2.1 443", True), ("fwmark 1", False)],
 )
-def test_a_port_that_all_addresses_of_a_group_have_is_not_changed(members, warned):
+def test_dr_port_warning_depends_on_ports_of_group(members, warned):
     result = compiled(
         f"virtual_server_group G {{\n{members}\n}}\n"
         "virtual_server group G {\nprotocol TCP\nlb_kind DR\nreal_server 10.0.0.1 80 {\n}\n}"
     )
-    assert messages(result) == (["warning: DR cannot change the port: that of the packet is used"] if warned else [])
+    assert messages(result) == (["warning: DR cannot change the port: the original destination port is used"] if warned else [])
 
 
-def test_a_service_of_weightless_servers_has_a_quorum_of_1():
+def test_quorum_is_1_if_total_weight_is_0():
     result = compiled("virtual_server 192.0.2.1 80 {\nprotocol TCP\nquorum 5\nreal_server 10.0.0.1 80 {\nweight 0\n}\n}")
-    assert messages(result) == ["warning: quorum 5 is above the total weight 0: 1 is used"]
+    assert messages(result) == ["warning: quorum 5 exceeds the total weight 0: 1 is used"]
     assert result.configuration.virtual_servers[0].quorum == 1
 
 
@@ -363,31 +368,31 @@ def test_a_service_of_weightless_servers_has_a_quorum_of_1():
         (
             "",
             "inhibit_on_failure off",
-            "warning: 'inhibit_on_failure' takes no argument: 'off' is ignored, in keepalived too",
+            "warning: 'inhibit_on_failure' takes no argument: 'off' is ignored, as in keepalived",
             "inhibit_on_failure",
             True,
         ),
-        ("inhibit_on_failure maybe", "", "error: 'maybe' is neither on nor off", "inhibit_on_failure", False),
+        ("inhibit_on_failure maybe", "", "error: invalid boolean value 'maybe'", "inhibit_on_failure", False),
         ("weight -1", "", "error: -1 is out of range", "weight", 1),
         (
             "lvs_method dr",
             "lb_kind TUN",
-            "error: 'dr' is not a forwarding method: case counts, in keepalived too",
+            "error: 'dr' is not a forwarding method: values are case-sensitive, as in keepalived",
             "forwarding",
             Forwarding.TUN,
         ),
     ],
 )
-def test_what_is_odd_in_a_real_server_is_reported_and_the_rest_stands(body, around, reported, field, value):
+def test_invalid_real_server_line_is_reported_and_other_settings_apply(body, around, reported, field, value):
     result = with_server(body, around)
     assert messages(result) == [reported]
     assert getattr(result.configuration.virtual_servers[0].real_servers[0], field) == value
 
 
 @pytest.mark.parametrize("keyword", ["notify_up", "notify_down"])
-def test_the_first_of_two_scripts_of_a_server_counts(keyword):
+def test_first_of_duplicate_server_scripts_wins(keyword):
     result = with_server(f"{keyword} /first\n{keyword} /second", "", SECURED)
-    assert messages(result) == [f"warning: '{keyword}' is given already: the first one counts, in keepalived too"]
+    assert messages(result) == [f"warning: duplicate '{keyword}' is ignored: the first occurrence applies, as in keepalived"]
     assert getattr(result.configuration.virtual_servers[0].real_servers[0], keyword) == Script(("/first",))
 
 
@@ -397,15 +402,15 @@ def test_the_first_of_two_scripts_of_a_server_counts(keyword):
         ("real_server {\n}", "missing: 'real_server' needs a real server's address"),
         ("real_server 10.0.0.2 80", "error: 'real_server' needs a block"),
         ("real_server www 80 {\n}", "error: 'www' is not a real server's address"),
-        (SERVER, "error: real server 10.0.0.1:80 is there already: left out"),
-        ("real_server 10.0.0.1 {\n}", "error: real server 10.0.0.1:80 is there already: left out"),
+        (SERVER, "error: duplicate real server 10.0.0.1:80: ignored"),
+        ("real_server 10.0.0.1 {\n}", "error: duplicate real server 10.0.0.1:80: ignored"),
         (
             "real_server 2001:db8::1 80 {\n}",
-            "error: [2001:db8::1]:80 and the virtual server are of different IP versions: left out",
+            "error: real server [2001:db8::1]:80 and the virtual server have different IP versions: ignored",
         ),
     ],
 )
-def test_a_real_server_that_cannot_serve_is_left_out_and_its_neighbours_stand(text, reported):
+def test_unusable_real_server_is_ignored_and_others_remain(text, reported):
     result = compiled(f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{SERVER}\n{text}\n}}")
     assert messages(result) == [reported]
     assert [found.endpoint for found in result.configuration.virtual_servers[0].real_servers] == [Endpoint("10.0.0.1", 80)]
@@ -416,7 +421,7 @@ def test_a_tunnel_may_mix_ip_versions():
     assert messages(result) == []
 
 
-def test_a_granularity_of_many_digits_is_rejected_not_raised():
+def test_very_long_granularity_is_rejected_without_exception():
     assert service(f"persistence_granularity {'9' * 5000}").persistence_granularity == 32
 
 
@@ -435,7 +440,7 @@ def test_a_granularity_of_many_digits_is_rejected_not_raised():
         ("sorry_server 10.0.0.9", 0, 65535, 1),
     ],
 )
-def test_numbers_of_a_service_have_a_range(keyword, low, high, step):
+def test_numeric_service_keywords_enforce_their_range(keyword, low, high, step):
     values = (low - step, low, high, high + step)
     assert [out_of_range(with_service(f"{keyword} {value}")) for value in values] == [True, False, False, True]
 
@@ -453,17 +458,17 @@ def test_numbers_of_a_service_have_a_range(keyword, low, high, step):
         ("lthreshold", 0, 2**32 - 1, 1),
     ],
 )
-def test_numbers_of_a_real_server_have_a_range(keyword, low, high, step):
+def test_numeric_real_server_keywords_enforce_their_range(keyword, low, high, step):
     values = (low - step, low, high, high + step)
     assert [out_of_range(with_server(f"{keyword} {value}")) for value in values] == [True, False, False, True]
 
 
-def test_slow_start_is_inherited_and_needs_a_weight_that_can_grow():
+def test_slow_start_is_inherited_and_requires_weight_above_1():
     assert server("weight 100", "slow_start 30").slow_start_s == 30.0
     assert server("weight 100\nslow_start 5", "slow_start 30").slow_start_s == 5.0
     result = with_server("", "slow_start 30")
     assert result.configuration.virtual_servers[0].real_servers[0].slow_start_s == 0.0
-    assert messages(result) == ["warning: slow_start needs a weight above 1: this server comes with its full weight at once"]
+    assert messages(result) == ["warning: slow_start requires a weight above 1: this server gets its full weight immediately"]
 
 
 @pytest.mark.parametrize(
@@ -475,24 +480,24 @@ def test_max_unavailable_is_a_percentage(given, read):
     assert bool(messages(result)) is (read == 0)
 
 
-def test_an_agent_needs_a_port():
+def test_agent_check_requires_port():
     (check,) = server("AGENT_CHECK {\nconnect_port 9999\nsend web1\n}").checks
     assert (check.connect.port, check.send, check.timing.retry) == (9999, "web1", 0)
-    assert messages(with_server("AGENT_CHECK {\n}")) == ["error: 'AGENT_CHECK' without the port of the agent: left out"]
+    assert messages(with_server("AGENT_CHECK {\n}")) == ["error: AGENT_CHECK has no connect_port: the check is ignored"]
 
 
-def test_a_quorum_that_discovered_servers_may_reach_stays():
+def test_quorum_is_not_capped_with_discovery():
     assert service("weight 1\nquorum 7\ndiscover file /etc/x").quorum == 7
 
 
-def test_a_user_in_a_url_may_be_a_token():
-    assert "error: a URL with a user or a password would be seen in dumps" in messages(
+def test_discover_url_with_user_is_rejected():
+    assert "error: the URL must not contain a user or password, which would appear in dumps" in messages(
         with_service("discover http http://token@example.com/")
     )
 
 
 @pytest.mark.parametrize(("kind", "announced"), [("NAT", False), ("DR", True)])
-def test_an_announced_service_is_judged_by_its_discovered_servers_too(kind, announced):
+def test_bgp_validation_includes_discovered_servers(kind, announced):
     text = f"""
         global_defs {{
             data_plane ipvs
@@ -510,7 +515,7 @@ def test_an_announced_service_is_judged_by_its_discovered_servers_too(kind, anno
     configuration = compiled(text).configuration
     (found,) = configuration.virtual_servers
     assert bool(configuration.bgp and configuration.bgp.announcements) is announced
-    assert found.discovered.inhibit_on_failure is announced, "its part of the table stays"
+    assert found.discovered.inhibit_on_failure is announced, "a failed server must keep its slots in the hash table"
 
 
 @pytest.mark.parametrize(
@@ -531,7 +536,7 @@ def test_checks_of_the_served_port_begin_with_its_proxy_header(where, version):
         ("UDP", "TCP_CHECK", 0),
     ],
 )
-def test_only_checks_that_ask_as_clients_do_have_the_proxy_header(protocol, kind, version):
+def test_only_checks_of_service_protocol_send_proxy_header(protocol, kind, version):
     checked = f"real_server 10.0.0.1 53 {{\n{kind} {{\n}}\n}}"
     found = compiled(f"virtual_server 192.0.2.1 53 {{\nprotocol {protocol}\nproxy_protocol v2\n{checked}\n}}")
     (service,) = found.configuration.virtual_servers
@@ -544,10 +549,12 @@ def pool(head, body):
 
 
 @pytest.mark.parametrize(("line", "kept"), [("", False), ("sorry_server_lvs_method TUN", True), ("lb_kind FULLNAT", True)])
-def test_a_sorry_server_of_another_ip_version_needs_a_method_that_reaches_it(line, kept):
+def test_sorry_server_of_other_ip_version_requires_tun_or_fullnat(line, kept):
     result = with_service(f"sorry_server fd00::9 80\n{line}")
     assert (result.configuration.virtual_servers[0].sorry_server is not None) is kept
-    assert ("error: [fd00::9]:80 and the virtual server are of different IP versions: left out" in messages(result)) is not kept
+    assert (
+        "error: sorry server [fd00::9]:80 and the virtual server have different IP versions: ignored" in messages(result)
+    ) is not kept
 
 
 @pytest.mark.parametrize(
@@ -566,13 +573,13 @@ def test_a_mark_has_the_ip_version_of_the_first_server_without_a_tunnel(body, ip
 
 
 @pytest.mark.parametrize("written", ["255.255.255.0", "0"])
-def test_an_ipv6_service_takes_a_granularity_from_1_to_128_alone(written):
+def test_ipv6_granularity_must_be_prefix_length(written):
     served, said = pool("fd00::1 80", f"protocol TCP\npersistence_granularity {written}\nreal_server fd00::2 80 {{\n}}")
     assert (served.persistence_granularity, served.persistence_timeout_s) == (128, 0)
-    assert said == [f"error: '{written}' is no prefix length of IPv6: ignored, as in keepalived"]
+    assert said == [f"error: invalid IPv6 prefix length '{written}': ignored, as in keepalived"]
 
 
-def test_a_mask_of_the_host_part_is_no_granularity():
+def test_inverted_netmask_is_not_used_as_granularity():
     assert service("persistence_granularity 0.0.0.255").persistence_granularity == 32
 
 

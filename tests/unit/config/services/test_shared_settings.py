@@ -1,4 +1,4 @@
-"""Servers and checks with the same settings are made of one another: nothing but the settings may go along."""
+"""Servers and checks with equal settings are built by copying. A copy must not inherit anything else from its original."""
 
 from itertools import pairwise, product
 
@@ -28,7 +28,7 @@ SERVERS = (
 
 
 def made(service: str, *servers: str) -> list[tuple[object, list[str]]]:
-    """Return each server with what is said of it."""
+    """Return each server with its diagnostic messages."""
     blocks = [f"real_server {server.format(number)}" for number, server in enumerate(servers, 1)]
     result = compiled("\n".join((f"{SECURED}virtual_server 192.0.2.1 80 {{\nprotocol TCP\n{service}", *blocks, "}\n")))
     virtual = result.configuration.virtual_servers
@@ -42,7 +42,7 @@ def made(service: str, *servers: str) -> list[tuple[object, list[str]]]:
 
 
 @pytest.mark.parametrize("service", SERVICES)
-def test_a_server_is_the_same_behind_any_other_as_behind_one_that_differs_in_everything(service: str) -> None:
+def test_server_does_not_depend_on_preceding_server(service: str) -> None:
     other = "10.0.0.{} 80 {{\nweight 9\ninhibit_on_failure\nMISC_CHECK {{\nmisc_path /bin/true\n}}\n}}"
     for before, server in product(SERVERS, SERVERS):
         assert made(service, before, server)[1] == made(service, other, server)[1]

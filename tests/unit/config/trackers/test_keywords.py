@@ -1,4 +1,4 @@
-"""``vrrp_script``, ``track_file``, ``vrrp_track_process``, and what instances and sync groups track."""
+"""Tests for ``vrrp_script``, ``track_file``, ``vrrp_track_process``, and the ``track_…`` lists."""
 
 import msgspec
 import pytest
@@ -16,7 +16,7 @@ def instance(name, body, number=1):
 
 
 def tracking(body, outside="", group=""):
-    """One instance with ``body``, and its findings; ``outside`` is declared before it."""
+    """Compile one instance with ``body``. ``outside`` is declared before it."""
     text = SECURED + outside + instance("VI", body)
     if group:
         text += f"vrrp_sync_group G {{\ngroup {{\nVI\n}}\n{group}\n}}\n"
@@ -28,7 +28,7 @@ def tracked(body, outside="", group=""):
 
 
 def declared(body):
-    """What is declared and tracked with the weight of its own, so that nothing is left out."""
+    """Return the trackers that ``body`` declares. The instance tracks ``chk``, so that the script is not dropped."""
     return compiled(SECURED + body + instance("VI", "track_script {\nchk\n}")).configuration.trackers
 
 
@@ -57,11 +57,11 @@ PLAIN = VrrpScript(name="chk", script=Script(("/bin/chk", "-x", "1")))
         ("user nobody nogroup", {"script": Script(("/bin/chk", "-x", "1"), "nobody", "nogroup")}),
     ],
 )
-def test_a_script(body, changes):
+def test_vrrp_script_keywords_set_model_fields(body, changes):
     assert declared(chk(body)).scripts == (msgspec.structs.replace(PLAIN, **changes),)
 
 
-def test_words_behind_an_unquoted_command_are_ignored_as_in_keepalived():
+def test_words_after_unquoted_command_are_ignored_as_in_keepalived():
     result = tracking("track_script {\nchk\n}", "vrrp_script chk {\nscript /usr/bin/killall -0 nginx\n}\n")
     assert result.configuration.trackers.scripts[0].script == Script(("/usr/bin/killall",))
     assert messages(result) == ["warning: '-0 nginx' after the command is ignored, as in keepalived"]
@@ -70,21 +70,21 @@ def test_words_behind_an_unquoted_command_are_ignored_as_in_keepalived():
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("vrrp_script chk {\ninterval 1\n}", "error: vrrp_script 'chk' has no script: left out"),
-        (chk() + chk(), "error: vrrp_script 'chk' is there already: left out"),
+        ("vrrp_script chk {\ninterval 1\n}", "error: vrrp_script 'chk' has no script: ignored"),
+        (chk() + chk(), "error: duplicate vrrp_script 'chk': ignored"),
         (chk() + 'vrrp_script other {\nscript "/bin/other"\n}', "warning: vrrp_script 'other' is not used: it does not run"),
-        (chk("interval 2.5"), "note: keepalived before 2.3 takes 2.5 for 2 s"),
+        (chk("interval 2.5"), "note: keepalived before 2.3 reads 2.5 as 2 s"),
         (chk("weight 254"), "error: 254 is out of range"),
     ],
 )
-def test_findings_about_scripts(text, message):
+def test_vrrp_script_problems_are_reported(text, message):
     assert message in messages(tracking("track_script {\nchk\n}", text + "\n"))
 
 
 # -- track_file and vrrp_track_process --------------------------------------------------------------------------------
 
 
-def test_files():
+def test_track_file_keywords_set_model_fields():
     text = "track_file a {\nfile /run/a\n}\nvrrp_track_file b {\nfile /run/b\ninit_file 5 overwrite\n}\n"
     text += "track_file c {\nfile /c\ninit_file\n}\n"
     assert declared(text).files == (
@@ -114,12 +114,12 @@ WEB = TrackProcess(name="web", process="nginx")
         ("terminate_delay 3", {"terminate_delay_s": 3.0}),
     ],
 )
-def test_processes(body, changes):
+def test_track_process_keywords_set_model_fields(body, changes):
     found = declared(f"vrrp_track_process web {{\nprocess nginx\n{body}\n}}\n").processes
     assert found == (msgspec.structs.replace(WEB, **changes),)
 
 
-def test_parameters_of_a_process_are_compared_whole():
+def test_process_parameters_imply_exact_match():
     (found,) = declared('vrrp_track_process web {\nprocess nginx -g "daemon off;"\n}\n').processes
     assert (found.parameters, found.match, found.full_command) == (("-g", "daemon off;"), ParameterMatch.EXACT, True)
 
@@ -145,12 +145,12 @@ SOURCES = (
         ("track_virtual_server {\n192.0.2.80 80 tcp\n}", Tracked(SERVICE, "[192.0.2.80]:tcp:80")),
     ],
 )
-def test_a_line_has_its_own_weight_or_that_of_the_declaration(body, expected):
+def test_track_line_uses_own_or_declared_weight(body, expected):
     assert tracked(body, SOURCES + SERVER) == (expected,)
     assert tracked("", SOURCES + SERVER, group=f"sync_group_tracking_weight\n{body}") == (expected,)
 
 
-def test_a_declaration_may_follow():
+def test_tracker_may_be_declared_after_use():
     text = SECURED + instance("VI", "track_script {\nchk\n}") + chk()
     assert compiled(text).configuration.vrrp_instances[0].tracked == (Tracked(SCRIPT, "chk"),)
 
@@ -164,21 +164,21 @@ def test_a_declaration_may_follow():
         ("track_virtual_server {\n192.0.2.81 80\n}", "error: virtual server '192.0.2.81 80' does not exist: ignored", ()),
         (
             "track_script {\nchk\nchk weight 1\n}",
-            "warning: chk is tracked already: the first line counts, in keepalived too",
+            "warning: chk is already tracked: this line is ignored, as in keepalived",
             (Tracked(SCRIPT, "chk", -20),),
         ),
-        ("track_script {\nchk wait\n}", "error: 'wait' is not an option of a vrrp_script: left out", ()),
-        ("track_script {\nchk weight\n}", "error: 'weight' needs a number: left out", ()),
+        ("track_script {\nchk wait\n}", "error: 'wait' is not a tracking option (the line is ignored)", ()),
+        ("track_script {\nchk weight\n}", "error: 'weight' needs a number: ignored", ()),
         ("track_script {\nchk weight 300\n}", "error: 300 is out of range", (Tracked(SCRIPT, "chk", -20),)),
         (
             "track_script {\nchk weight 254\n}",
-            "warning: a weight is at most 253 either way: 253 is used",
+            "warning: the weight is outside -253..253: 253 is used",
             (Tracked(SCRIPT, "chk", 253),),
         ),
         ("track_interface {\neth0\n}", "warning: eth0 is the instance's own interface: ignored, as in keepalived", ()),
     ],
 )
-def test_findings_about_lists(body, message, expected):
+def test_track_list_problems_are_reported(body, message, expected):
     result = tracking(body, SOURCES + SERVER)
     assert message in messages(result)
     assert result.configuration.vrrp_instances[0].tracked == expected
@@ -190,40 +190,43 @@ WEIGHTED = "track_script {\nchk\n}\ntrack_interface {\neth1 weight 5\n}\ntrack_f
 PLAIN_FILE = "track_file plain {\nfile /p\n}\n"
 
 
-def test_weights_count_in_a_sync_group_with_tracking_weight():
+def test_weights_apply_with_sync_group_tracking_weight():
     found = tracked(WEIGHTED, SOURCES + PLAIN_FILE, "sync_group_tracking_weight")
     assert {each.name: each.weight for each in found} == {"eth1": 5, "chk": -20, "mode": 2, "plain": 1, "web": 7}
     assert found == tracked(WEIGHTED, SOURCES + PLAIN_FILE, "global_tracking")
 
 
-def test_in_a_sync_group_without_it_keepalived_ignores_lines_or_weights():
+def test_weights_are_dropped_without_sync_group_tracking_weight():
     result = tracking(WEIGHTED, SOURCES + PLAIN_FILE, "smtp_alert off")
     found = result.configuration.vrrp_instances[0].tracked
     assert {each.name: each.weight for each in found} == {"eth1": 5, "plain": 0, "web": 7}
     assert [message for message in messages(result) if "sync_group_tracking_weight" in message] == [
         "warning: the line is ignored, as in keepalived: the sync group has no sync_group_tracking_weight",  # chk
-        "warning: the weight counts although the sync group has no sync_group_tracking_weight: "
-        "keepalived applies it too, and says the contrary",  # eth1
+        "warning: the weight applies although the sync group has no sync_group_tracking_weight: "
+        "keepalived also applies it, despite logging the opposite",  # eth1
         "warning: the line is ignored, as in keepalived: the sync group has no sync_group_tracking_weight",  # mode
         "warning: the weight is ignored, as in keepalived: the sync group has no sync_group_tracking_weight",  # plain
     ]
 
 
-def test_an_owner_has_no_weights():
+def test_address_owner_has_no_weights():
     found = tracked(f"priority 255\n{WEIGHTED}", SOURCES + PLAIN_FILE)
     assert {each.name: each.weight for each in found} == {"plain": 0}
 
 
-def test_the_weight_of_the_group_counts_unless_the_own_one_is_0():
+def test_group_weight_wins_unless_instance_weight_is_0():
     group = "sync_group_tracking_weight\ntrack_script {\nchk weight 9\n}"
     assert tracked("track_script {\nchk weight 3\n}", SOURCES, group) == (Tracked(SCRIPT, "chk", 9),)
     assert tracked("track_script {\nchk weight 0\n}", SOURCES, group) == (Tracked(SCRIPT, "chk", 0),)
 
 
-def test_what_a_group_tracks_has_no_weight_if_a_member_owns_its_address():
+def test_group_weights_are_0_if_member_is_address_owner():
     result = tracking("priority 255", SOURCES, "track_script {\nchk weight 9\n}")
     assert result.configuration.vrrp_instances[0].tracked == (Tracked(SCRIPT, "chk", 0),)
-    assert "warning: the weight is 0, as in keepalived: a member of the sync group owns its address" in messages(result)
+    assert (
+        "warning: weight 0 is used, as in keepalived: a member of the sync group is an address owner (priority 255)"
+        in messages(result)
+    )
 
 
 @pytest.mark.parametrize(
@@ -234,30 +237,30 @@ def test_what_a_group_tracks_has_no_weight_if_a_member_owns_its_address():
         ("vrrp_track_process late {\nprocess x\n}", "track_process {\nlate\n}"),
     ],
 )
-def test_a_tracker_that_is_declared_below_counts_with_a_warning(block, line):
+def test_tracker_declared_after_use_applies_with_warning(block, line):
     found = {}
     for where in ("above", "below"):
         instance = f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id 1\nvirtual_ipaddress {{\n10.0.0.1\n}}\n{line}\n}}"
         result = compiled("\n".join((block, instance) if where == "above" else (instance, block)))
         found[where] = result.configuration.vrrp_instances[0].tracked
-        assert any("is declared further below" in message for message in messages(result)) == (where == "below")
+        assert any("is declared after this line" in message for message in messages(result)) == (where == "below")
     assert found["above"] == found["below"] != ()
 
 
-def test_a_track_file_without_a_file_is_none_for_a_check_either():
+def test_file_check_is_ignored_if_track_file_has_no_file():
     check = "virtual_server 192.0.2.80 80 {\nreal_server 10.0.0.1 80 {\nFILE_CHECK {\ntrack_file load\n}\n}\n}\n"
     result = compiled(f"track_file load {{\nweight 2\n}}\n{check}")
     assert result.configuration.virtual_servers[0].real_servers[0].checks == ()
-    assert "error: there is no track_file 'load': the check is left out, as in keepalived" in messages(result)
+    assert "error: track_file 'load' does not exist: the check is ignored, as in keepalived" in messages(result)
 
 
-def test_a_virtual_server_is_tracked_however_its_address_is_spelled():
+def test_tracked_virtual_server_address_is_normalised():
     service = "virtual_server 2001:DB8:0::1 80 {\nprotocol TCP\nreal_server fd00::2 80 {\n}\n}\n"
     assert tracked("track_virtual_server {\n2001:DB8:0::1 80\n}", service) == (Tracked(SERVICE, "[2001:db8::1]:tcp:80"),)
 
 
 @pytest.mark.parametrize(("line", "names"), [("", ["a"]), ("multihop", ["a", "b"]), ("source_ip 10.0.0.7", ["a", "b"])])
-def test_a_second_bfd_session_between_the_same_ends_is_left_out(line, names):
+def test_bfd_session_with_duplicate_addresses_is_ignored(line, names):
     result = tracking("", f"bfd_instance a {{\nneighbor_ip 10.0.0.1\n}}\nbfd_instance b {{\nneighbor_ip 10.0.0.1\n{line}\n}}\n")
     assert [session.name for session in result.configuration.bfd_sessions] == names
-    assert ("error: bfd_instance 'b' has the addresses of 'a': left out" in messages(result)) is ("b" not in names)
+    assert ("error: bfd_instance 'b' has the same addresses as 'a': ignored" in messages(result)) is ("b" not in names)

@@ -85,7 +85,7 @@ def link(name, weight=0, reverse=False):
         ),
     ],
 )
-def test_an_instance_holds(body, field, value):
+def test_instance_keyword_sets_model_field(body, field, value):
     assert messages(with_instance(body, SECURED)) == []
     assert getattr(instance(body), field) == value
 
@@ -121,7 +121,7 @@ def test_an_instance_holds(body, field, value):
         ("2001:DB8::1/64", VirtualAddress(address="2001:db8::1", prefix_length=64)),
     ],
 )
-def test_a_virtual_address_is_read(line, value):
+def test_vip_line_is_parsed(line, value):
     result = with_instance(f"virtual_ipaddress_excluded {{\n{line}\n}}")
     assert messages(result) == []
     assert result.configuration.vrrp_instances[0].excluded_addresses == (value,)
@@ -133,81 +133,81 @@ BARE = VirtualAddress(address="10.0.0.1")
 @pytest.mark.parametrize(
     ("line", "reported", "value"),
     [
-        ("10.0.0.1/", "warning: '/' without a length: /32 is used; keepalived takes it for /0", BARE),
-        ("10.0.0.1/33", "error: '/33' is not a prefix length: /32 is used, as in keepalived", BARE),
-        ("10.0.0.1/x", "error: '/x' is not a prefix length: /32 is used, as in keepalived", BARE),
-        ("10.0.0.1/-1", "error: '/-1' is not a prefix length: /32 is used, as in keepalived", BARE),
+        ("10.0.0.1/", "warning: missing prefix length after '/': /32 is used, whereas keepalived uses /0", BARE),
+        ("10.0.0.1/33", "error: invalid prefix length '/33': /32 is used, as in keepalived", BARE),
+        ("10.0.0.1/x", "error: invalid prefix length '/x': /32 is used, as in keepalived", BARE),
+        ("10.0.0.1/-1", "error: invalid prefix length '/-1': /32 is used, as in keepalived", BARE),
         (
             "10.0.0.1/255.255.255.0",
-            "error: '/255.255.255.0' is not a prefix length: /32 is used, as in keepalived",
+            "error: invalid prefix length '/255.255.255.0': /32 is used, as in keepalived",
             BARE,
         ),
         (
             "10.0.0.1 home",
-            "warning: 'home' is for IPv6: ignored",
+            "warning: 'home' applies only to IPv6: ignored",
             VirtualAddress(address="10.0.0.1"),
         ),
         (
             "10.0.0.1 preferred_lft 0",
-            "warning: preferred_lft is for IPv6: ignored",
+            "warning: preferred_lft applies only to IPv6: ignored",
             VirtualAddress(address="10.0.0.1"),
         ),
         (
             "2001:db8::1/64 preferred_lft 600",
-            "warning: preferred_lft 600: an address that follows the master has no age: 'forever' is used",
+            "warning: preferred_lft 600 is not supported because a VIP does not expire: 'forever' is used",
             VirtualAddress(address="2001:db8::1", prefix_length=64),
         ),
         (
             "2001:db8::1/64 preferred_lft soon",
-            "error: 'soon' is not a lifetime: ignored",
+            "error: invalid lifetime 'soon': ignored",
             VirtualAddress(address="2001:db8::1", prefix_length=64),
         ),
         (
             "2001:db8::1/129",
-            "error: '/129' is not a prefix length: /128 is used, as in keepalived",
+            "error: invalid prefix length '/129': /128 is used, as in keepalived",
             VirtualAddress(address="2001:db8::1", prefix_length=128, deprecated=True),
         ),
         (
             "10.0.0.1 label sixteen-letters0",
-            "warning: label 'sixteen-letters0' is too long: the address has none; keepalived leaves the address out",
+            "warning: label 'sixteen-letters0' is too long: Relevo ignores the label, keepalived the whole address",
             BARE,
         ),
-        ("10.0.0.1 scope near", "error: 'near' is not a scope: ignored", BARE),
-        ("10.0.0.1 scope 256", "error: '256' is not a scope: ignored", BARE),
-        ("10.0.0.1 brd +", "warning: a /32 is too long for a broadcast address: there is none", BARE),
+        ("10.0.0.1 scope near", "error: invalid scope 'near': ignored", BARE),
+        ("10.0.0.1 scope 256", "error: invalid scope '256': ignored", BARE),
+        ("10.0.0.1 brd +", "warning: a /32 has no broadcast address: the option is ignored", BARE),
         (
             "10.0.0.1/31 brd -",
-            "warning: a /31 is too long for a broadcast address: there is none",
+            "warning: a /31 has no broadcast address: the option is ignored",
             VirtualAddress(address="10.0.0.1", prefix_length=31),
         ),
         (
             "10.0.0.1 brd all",
-            "error: 'all' is not a broadcast address: the address has none; keepalived leaves the address out",
+            "error: 'all' is not a broadcast address (Relevo ignores the option, keepalived the whole address)",
             BARE,
         ),
         (
             "10.0.0.1 brd ::1",
-            "error: '::1' is not a broadcast address: the address has none; keepalived leaves the address out",
+            "error: '::1' is not a broadcast address (Relevo ignores the option, keepalived the whole address)",
             BARE,
         ),
         (
             "2001:db8::1/64 dev eth1 label x",
-            "warning: label, scope and broadcast are for IPv4: ignored",
+            "warning: label, scope and broadcast apply only to IPv4: ignored",
             VirtualAddress(address="2001:db8::1", prefix_length=64, device="eth1"),
         ),
         (
             "2001:db8::1/64 label x preferred_lft 0 home",
-            "warning: label, scope and broadcast are for IPv4: ignored",
+            "warning: label, scope and broadcast apply only to IPv4: ignored",
             VirtualAddress(address="2001:db8::1", prefix_length=64, deprecated=True, options=("home",)),
         ),
         (
             "10.0.0.1 dev eth1 dev eth2",
-            "warning: 'dev' is given already: the first one counts",
+            "warning: duplicate option 'dev': the first value is used",
             VirtualAddress(address="10.0.0.1", device="eth1"),
         ),
     ],
 )
-def test_what_is_odd_about_an_address_is_reported_and_the_address_stays(line, reported, value):
+def test_invalid_vip_option_is_reported_and_address_remains(line, reported, value):
     result = with_instance(f"virtual_ipaddress_excluded {{\n{line}\n}}")
     assert messages(result) == [reported]
     assert result.configuration.vrrp_instances[0].excluded_addresses == (value,)
@@ -226,17 +226,17 @@ def test_an_address_may_be_on_two_devices_but_not_twice_on_one(lines, devices):
     result = with_instance(f"virtual_ipaddress_excluded {{\n{lines}\n}}")
     assert [found.device for found in result.configuration.vrrp_instances[0].excluded_addresses] == devices
     count = len(lines.split("\n")) - len(devices)
-    assert messages(result) == ["warning: address 10.0.0.1 is listed twice: the second is left out"] * count
+    assert messages(result) == ["warning: duplicate address 10.0.0.1: ignored"] * count
     assert all(found.place.line == 9 for found in result.findings)
 
 
 def test_an_address_is_not_both_advertised_and_excluded():
     result = with_instance("virtual_ipaddress_excluded {\n192.0.2.1\n}")
-    assert messages(result) == ["warning: address 192.0.2.1 is listed twice: the second is left out"]
+    assert messages(result) == ["warning: duplicate address 192.0.2.1: ignored"]
     assert result.configuration.vrrp_instances[0].excluded_addresses == ()
 
 
-def test_lists_that_stand_twice_are_one_list():
+def test_repeated_lists_are_merged():
     body = "virtual_ipaddress {\n192.0.2.2\n}\nunicast_peer {\n10.0.0.2\n}\nunicast_peer {\n10.0.0.3\n}"
     found = instance(body)
     assert [address.address for address in found.addresses] == ["192.0.2.1", "192.0.2.2"]
@@ -246,37 +246,37 @@ def test_lists_that_stand_twice_are_one_list():
 @pytest.mark.parametrize(
     ("line", "peer", "length"), [("10.0.0.1 peer 10.0.0.2", "10.0.0.2", 32), ("10.0.0.1/24 peer 10.9.0.2/16", "10.9.0.2", 16)]
 )
-def test_an_address_of_a_point_to_point_link_names_the_other_end(line, peer, length):
+def test_point_to_point_address_has_peer(line, peer, length):
     (found,) = instance(f"virtual_ipaddress_excluded {{\n{line}\n}}").excluded_addresses
     assert found == VirtualAddress(address="10.0.0.1", prefix_length=length, peer=peer)
 
 
-def test_no_track_leaves_the_interface_of_an_address_alone():
+def test_no_track_disables_tracking_of_address_interface():
     (found,) = instance("virtual_ipaddress_excluded {\n10.0.0.1 dev eth1 no_track\n}").excluded_addresses
     assert found == VirtualAddress(address="10.0.0.1", device="eth1", tracked=False)
 
 
-def test_a_peer_may_be_only_so_far_away():
+def test_unicast_peer_has_ttl_limits():
     found = instance("unicast_peer {\n10.0.0.2 min_ttl 250\n10.0.0.3\n10.0.0.4 min_ttl 9 max_ttl 3\n}")
     assert found.unicast_peers == ("10.0.0.2", "10.0.0.3", "10.0.0.4")
     assert found.peer_limits == (PeerLimits("10.0.0.2", 250, 255),)
 
 
-def test_in_udp_nobody_looks_how_far_away_a_peer_is():
+def test_ttl_limits_are_ignored_with_udp_transport():
     result = with_instance("vrrp_transport udp 1985\nunicast_src_ip 10.0.0.1\nunicast_peer {\n10.0.0.2 min_ttl 250\n}")
     (found,) = result.configuration.vrrp_instances
     assert (found.unicast_peers, found.peer_limits) == (("10.0.0.2",), ())
-    assert any("min_ttl and max_ttl have no effect in UDP" in message for message in messages(result))
+    assert any("min_ttl and max_ttl have no effect with the UDP transport" in message for message in messages(result))
 
 
 @pytest.mark.parametrize(
     ("line", "reported"),
     [
-        ("10.0.0.1 track_group G", "note: 'track_group' has no effect here: what another program removes is put back"),
+        ("10.0.0.1 track_group G", "note: 'track_group' has no effect: Relevo restores addresses that another program removes"),
         ("10.0.0.1 metric", "warning: unknown address option 'metric': ignored"),
     ],
 )
-def test_options_that_are_not_known_leave_the_address(line, reported):
+def test_unknown_or_ineffective_option_keeps_address(line, reported):
     result = with_instance(f"virtual_ipaddress_excluded {{\n{line}\n}}")
     assert messages(result) == [reported]
     assert result.configuration.vrrp_instances[0].excluded_addresses == (VirtualAddress(address="10.0.0.1"),)
@@ -286,17 +286,17 @@ def test_options_that_are_not_known_leave_the_address(line, reported):
     ("line", "reported"),
     [
         ("10.0.0/24", "error: '10.0.0' is not an IP address"),
-        ("10.0.0.1 dev", "error: 'dev' needs an interface: left out"),
-        ("10.0.0.1 peer", "error: 'peer' needs an address: left out"),
+        ("10.0.0.1 dev", "error: 'dev' needs an interface: ignored"),
+        ("10.0.0.1 peer", "error: 'peer' needs an address: ignored"),
     ],
 )
-def test_an_address_that_cannot_be_used_is_left_out_and_its_neighbours_stand(line, reported):
+def test_invalid_address_is_ignored_and_others_remain(line, reported):
     result = with_instance(f"virtual_ipaddress_excluded {{\n{line}\n10.9.9.9\n}}")
     assert messages(result) == [reported]
     assert result.configuration.vrrp_instances[0].excluded_addresses == (VirtualAddress(address="10.9.9.9"),)
 
 
-def test_a_prefix_length_of_many_digits_is_reported_not_raised():
+def test_very_long_prefix_length_raises_no_exception():
     assert instance(f"virtual_ipaddress_excluded {{\n10.0.0.1/{'9' * 5000}\n}}").excluded_addresses == (BARE,)
 
 
@@ -305,19 +305,19 @@ def test_a_prefix_length_of_many_digits_is_reported_not_raised():
     [
         ("state SLAVE", "error: unknown state 'SLAVE': BACKUP is used", "starts_as_master", False),
         ("state master", "error: unknown state 'master': BACKUP is used", "starts_as_master", False),
-        ("priority 0", "error: 0 is out of range: 100 is used", "priority", 100),
-        ("priority 256", "error: 256 is out of range: 100 is used", "priority", 100),
-        ("state MASTER\npriority 300", "error: 300 is out of range: 100 is used", "priority", 100),
-        ("priority 150x", "error: '150x' is not a priority: 100 is used", "priority", 100),
+        ("priority 0", "error: 0 is out of range: using 100", "priority", 100),
+        ("priority 256", "error: 256 is out of range: using 100", "priority", 100),
+        ("state MASTER\npriority 300", "error: 300 is out of range: using 100", "priority", 100),
+        ("priority 150x", "error: '150x' is not a priority: using 100", "priority", 100),
         (
             "state MASTER\nstate BACKUP",
-            "warning: state is MASTER already: BACKUP is ignored, in keepalived too",
+            "warning: state is already MASTER: BACKUP is ignored, as in keepalived",
             "starts_as_master",
             True,
         ),
         (
             "version 3\nversion 2",
-            "warning: 'version' is given already: the first one counts, in keepalived too",
+            "warning: duplicate 'version' is ignored: the first occurrence applies, as in keepalived",
             "version",
             3,
         ),
@@ -335,44 +335,44 @@ def test_a_prefix_length_of_many_digits_is_reported_not_raised():
         ),
         (
             "unicast_peer 10.0.0.2",
-            "error: 'unicast_peer' needs a block: without peers adverts go to the multicast group",
+            "error: 'unicast_peer' requires a block: without peers, adverts are sent to the multicast group",
             "unicast_peers",
             (),
         ),
         (
             "unicast_peer {\nfd00::2\n10.0.0.2\n}",
-            "error: peer fd00::2 is of another IP version than the addresses: left out",
+            "error: peer fd00::2 has a different IP version than the VIPs: ignored",
             "unicast_peers",
             ("10.0.0.2",),
         ),
         (
             "unicast_src_ip fd00::1",
-            "error: source fd00::1 is of another IP version than the addresses: ignored",
+            "error: source address fd00::1 has a different IP version than the VIPs: ignored",
             "source_address",
             "",
         ),
         ("mcast_dst_ip 10.0.0.1", "error: '10.0.0.1' is not a multicast address", "multicast_group", "224.0.0.18"),
         (
             "skip_check_adv_addr off",
-            "warning: 'skip_check_adv_addr off' is off here, but on in keepalived",
+            "warning: 'skip_check_adv_addr off' means off in Relevo, but on in keepalived",
             "skip_check_adv_addr",
             False,
         ),
         (
             "nopreempt off",
-            "warning: 'nopreempt' takes no argument: 'off' is ignored, in keepalived too",
+            "warning: 'nopreempt' takes no argument: 'off' is ignored, as in keepalived",
             "preempt",
             False,
         ),
         (
             "dont_track_primary yes",
-            "note: 'dont_track_primary' takes no argument: 'yes' is ignored, in keepalived too",
+            "note: 'dont_track_primary' takes no argument: 'yes' is ignored, as in keepalived",
             "track_primary",
             False,
         ),
         (
             "authentication {\nauth_type PASS\nauth_pass x\n}\ngarp_master_repeat 0",
-            "warning: a count of messages is at least 1: 1 is used",
+            "warning: a number of messages must be at least 1: using 1",
             "garp",
             GarpPolicy(repeat=1),
         ),
@@ -382,30 +382,40 @@ def test_a_prefix_length_of_many_digits_is_reported_not_raised():
             "garp",
             GarpPolicy(refresh_s=1),
         ),
-        ("garp_master_refresh x", "error: 'x' is not an interval: 0 is used, as in keepalived", "garp", GarpPolicy()),
+        ("garp_master_refresh x", "error: 'x' is not an interval: using 0, as in keepalived", "garp", GarpPolicy()),
         (
             "interface sixteen-letters0",
-            "error: 'sixteen-letters0' is no interface's name",
+            "error: invalid interface name 'sixteen-letters0'",
             "interface",
             "eth0",
         ),
         ("version 4", "error: 4 is out of range", "version", 2),
         ("advert_int 0", "error: 0 is out of range", "advert_interval_s", 1.0),
         ("advert_int 256", "error: 256 is out of range", "advert_interval_s", 1.0),
-        ("advert_int 0.4", "warning: VRRPv2 cannot carry 0.4 s: 1 s is used", "advert_interval_s", 1.0),
-        ("advert_int 1.5", "warning: VRRPv2 cannot carry 1.5 s: 2 s is used", "advert_interval_s", 2.0),
-        ("advert_int 2.4", "warning: VRRPv2 cannot carry 2.4 s: 2 s is used", "advert_interval_s", 2.0),
-        ("advert_int 0.256\nversion 3", "warning: VRRPv3 cannot carry 0.256 s: 0.26 s is used", "advert_interval_s", 0.26),
-        ("advert_int 41\nversion 3", "warning: VRRPv3 cannot carry 41 s: 40.95 s is used", "advert_interval_s", 40.95),
+        ("advert_int 0.4", "warning: VRRPv2 cannot encode an advert interval of 0.4 s: 1 s is used", "advert_interval_s", 1.0),
+        ("advert_int 1.5", "warning: VRRPv2 cannot encode an advert interval of 1.5 s: 2 s is used", "advert_interval_s", 2.0),
+        ("advert_int 2.4", "warning: VRRPv2 cannot encode an advert interval of 2.4 s: 2 s is used", "advert_interval_s", 2.0),
+        (
+            "advert_int 0.256\nversion 3",
+            "warning: VRRPv3 cannot encode an advert interval of 0.256 s: 0.26 s is used",
+            "advert_interval_s",
+            0.26,
+        ),
+        (
+            "advert_int 41\nversion 3",
+            "warning: VRRPv3 cannot encode an advert interval of 41 s: 40.95 s is used",
+            "advert_interval_s",
+            40.95,
+        ),
         (
             "authentication {\nauth_type PASS\n}",
-            "error: 'authentication' without auth_pass: adverts have none",
+            "error: the authentication block has no auth_pass: adverts are not authenticated",
             "authentication",
             None,
         ),
         (
             "authentication {\nauth_pass x\n}",
-            "error: 'authentication' without a valid auth_type: adverts have none",
+            "error: the authentication block has no valid auth_type: adverts are not authenticated",
             "authentication",
             None,
         ),
@@ -417,7 +427,7 @@ def test_a_prefix_length_of_many_digits_is_reported_not_raised():
         ),
         (
             "version 3\nauthentication {\nauth_type AH\nauth_pass x\n}",
-            "warning: VRRPv3 has no authentication: left out",
+            "warning: VRRPv3 has no authentication: the block is ignored",
             "authentication",
             None,
         ),
@@ -438,56 +448,57 @@ def test_a_prefix_length_of_many_digits_is_reported_not_raised():
         ("unicast_peer {\nhost\n10.0.0.2\n}", "error: 'host' is not a peer's address", "unicast_peers", ("10.0.0.2",)),
         (
             "unicast_peer {\n10.0.0.1 ttl 3\n10.0.0.2\n}",
-            "error: 'ttl' is not an option of a peer",
+            "error: 'ttl' is not a peer option",
             "unicast_peers",
             ("10.0.0.1", "10.0.0.2"),
         ),
         (
             "track_interface {\neth1 wait 3\neth2\n}",
-            "error: 'wait' is not an option of an interface: left out",
+            "error: 'wait' is not a tracking option (the line is ignored)",
             "tracked",
             (link("eth2"),),
         ),
         (
             "track_interface {\neth1 weight 254\neth2\n}",
-            "warning: a weight is at most 253 either way: 253 is used",
+            "warning: the weight is outside -253..253: 253 is used",
             "tracked",
             (link("eth1", 253), link("eth2")),
         ),
         (
             "track_interface {\neth1\neth1 weight 5\n}",
-            "warning: eth1 is tracked already: the first line counts, in keepalived too",
+            "warning: eth1 is already tracked: this line is ignored, as in keepalived",
             "tracked",
             (link("eth1"),),
         ),
         (
             "track_interface {\neth1 reverse\n}",
-            "warning: 'reverse' without a weight before it: keepalived leaves the line out",
+            "warning: 'reverse' has no weight before it: keepalived ignores the line",
             "tracked",
             (link("eth1", 0, True),),
         ),
         ("track_interface eth1", "error: 'track_interface' needs a block", "tracked", ()),
         (
             "virtual_ipaddress {\n2001:db8::1\n}",
-            "error: 1 addresses of the other IP version are left out",
+            "error: virtual_ipaddress mixes IP versions: 1 address(es) of the other version are ignored",
             "addresses",
             (A,),
         ),
         (
             "virtual_ipaddress {\n192.0.2.1/24\n}",
-            "warning: address 192.0.2.1 is listed twice: the second is left out",
+            "warning: duplicate address 192.0.2.1: ignored",
             "addresses",
             (A,),
         ),
         (
             "lvs_sync_daemon_inteface eth0",
-            "warning: 'lvs_sync_daemon_inteface' is a misprint that keepalived ignores; it is taken as it was meant",
+            "warning: 'lvs_sync_daemon_inteface' is a typo that keepalived ignores; "
+            "Relevo treats it as 'lvs_sync_daemon_interface'",
             "name",
             "VI",
         ),
     ],
 )
-def test_what_is_odd_in_an_instance_is_reported_and_the_rest_stands(body, reported, field, value):
+def test_invalid_instance_line_is_reported_and_other_settings_apply(body, reported, field, value):
     result = with_instance(body)
     assert messages(result) == [reported]
     assert getattr(result.configuration.vrrp_instances[0], field) == value
@@ -498,31 +509,31 @@ def test_what_is_odd_in_an_instance_is_reported_and_the_rest_stands(body, report
     [
         ("vrrp_instance {\n}", "missing: 'vrrp_instance' needs a name"),
         ("vrrp_instance A", "error: 'vrrp_instance' needs a block"),
-        ("vrrp_instance A {\ninterface eth0\n}", "error: vrrp_instance 'A' has no virtual_router_id: left out"),
-        ("vrrp_instance A {\nvirtual_router_id 9\n}", "error: vrrp_instance 'A' has no interface: left out"),
+        ("vrrp_instance A {\ninterface eth0\n}", "error: vrrp_instance 'A' has no virtual_router_id: ignored"),
+        ("vrrp_instance A {\nvirtual_router_id 9\n}", "error: vrrp_instance 'A' has no interface: ignored"),
         (
             "vrrp_instance A {\ninterface eth0\nvirtual_router_id 9\nvrrp_transport udp 1\nunicast_src_ip 10.0.0.1\n}",
-            "error: vrrp_instance 'A' uses UDP without unicast_src_ip and unicast_peer: left out",
+            "error: vrrp_instance 'A' uses UDP, which requires unicast_src_ip and unicast_peer: ignored",
         ),
         (
             "vrrp_instance A {\ninterface eth0\nvirtual_router_id 9\nvrrp_transport udp 1\nunicast_peer {\n10.0.0.2\n}\n}",
-            "error: vrrp_instance 'A' uses UDP without unicast_src_ip and unicast_peer: left out",
+            "error: vrrp_instance 'A' uses UDP, which requires unicast_src_ip and unicast_peer: ignored",
         ),
-        (INSTANCE, "error: vrrp_instance 'VI' is there already: left out"),
+        (INSTANCE, "error: duplicate vrrp_instance 'VI': ignored"),
         (
             INSTANCE.replace("VI", "A"),
-            "error: virtual_router_id 1 is used by 'VI' on the same interface: left out",
+            "error: virtual_router_id 1 is already used by 'VI' on the same interface: this instance is ignored",
         ),
     ],
 )
-def test_an_instance_that_cannot_run_is_left_out_and_its_neighbours_stand(text, reported):
+def test_unusable_instance_is_ignored_and_others_remain(text, reported):
     result = compiled(f"{INSTANCE}{text}")
     assert messages(result) == [reported]
     assert [found.name for found in result.configuration.vrrp_instances] == ["VI"]
 
 
 @pytest.mark.parametrize("change", [("eth0", "eth1"), ("id 1", "id 2"), ("eth0", "eth0\nmcast_dst_ip 224.0.0.99")])
-def test_a_router_id_may_be_used_again_elsewhere(change):
+def test_instances_with_different_interface_vrid_or_group_coexist(change):
     result = compiled(INSTANCE + INSTANCE.replace("VI", "A").replace(*change))
     assert messages(result) == []
     assert len(result.configuration.vrrp_instances) == 2
@@ -535,7 +546,7 @@ def test_a_router_id_may_be_used_again_elsewhere(change):
         ("unicast_peer {\n10.0.0.2\n10.0.0.3\n}", "unicast_peer {\n10.0.0.3\n}"),
     ],
 )
-def test_a_router_id_is_not_used_twice_where_the_adverts_meet(first, second):
+def test_duplicate_vrid_with_shared_destination_is_rejected(first, second):
     text = with_instance(first, INSTANCE.replace("VI", "A").replace("interface", f"{second}\ninterface"))
     assert [found.name for found in text.configuration.vrrp_instances] == ["VI"]
 
@@ -554,15 +565,15 @@ UNICAST = "vrrp_instance A {\nvirtual_router_id 1\nunicast_peer {\n10.0.0.2\n}\n
     ("addresses", "interface"),
     [("192.0.2.1 dev eth1", "eth1"), ("192.0.2.1\n192.0.2.2 dev eth2\n192.0.2.3 dev eth3", "eth2")],
 )
-def test_an_instance_with_peers_takes_the_interface_of_its_first_address_that_has_one(addresses, interface):
+def test_unicast_instance_defaults_to_interface_of_first_vip_with_dev(addresses, interface):
     result = compiled(UNICAST % addresses)
     assert messages(result) == []
     assert result.configuration.vrrp_instances[0].interface == interface
 
 
 @pytest.mark.parametrize("text", [UNICAST % "192.0.2.1", UNICAST.replace("10.0.0.2", "") % "192.0.2.1 dev eth1"])
-def test_an_instance_without_an_interface_is_left_out(text):
-    assert "error: vrrp_instance 'A' has no interface: left out" in messages(compiled(text))
+def test_instance_without_interface_is_ignored(text):
+    assert "error: vrrp_instance 'A' has no interface: ignored" in messages(compiled(text))
 
 
 @pytest.mark.parametrize(("count", "advertised", "excluded"), [(255, 255, 1), (256, 255, 2), (300, 255, 46)])
@@ -611,7 +622,7 @@ vrrp_garp_interval 0.5
         ("", "garp_master_refresh_repeat 2", GarpPolicy(refresh_repeat=2)),
     ],
 )
-def test_gratuitous_arp_is_the_instance_s_or_the_global(defaults, body, expected):
+def test_garp_settings_are_own_or_inherited(defaults, body, expected):
     assert instance(body, f"global_defs {{\n{defaults}\n}}").garp == expected
 
 
@@ -644,7 +655,7 @@ def test_an_instance_inherits_global_settings_wherever_they_are_declared(default
 
 
 @pytest.mark.parametrize("keyword", ["lvs_sync_daemon_interface", "lvs_sync_daemon_inteface"])
-def test_an_instance_may_name_the_sync_daemon(keyword):
+def test_lvs_sync_daemon_interface_configures_sync_daemon(keyword):
     assert with_instance(f"{keyword} eth1").configuration.global_defs.lvs_sync_daemon == SyncDaemon(
         interface="eth1", instance="VI"
     )
@@ -659,42 +670,42 @@ def test_a_weight_out_of_range_is_0_and_the_interface_is_tracked():
     result = with_instance("track_interface {\neth1 weight 300\n}")
     assert messages(result) == [
         "error: 300 is out of range",
-        "warning: the weight is left out, as in keepalived",
+        "warning: the weight is ignored, as in keepalived",
     ]
     assert result.configuration.vrrp_instances[0].tracked == (link("eth1"),)
 
 
 @pytest.mark.parametrize("kind", ["pass", "Pass", "ah"])
-def test_a_kind_of_authentication_in_the_wrong_case_is_none_as_in_keepalived(kind):
+def test_auth_type_in_wrong_case_disables_authentication_as_in_keepalived(kind):
     result = with_instance(f"authentication {{\nauth_type {kind}\nauth_pass 12345678\n}}")
     assert messages(result) == [
-        "error: 'authentication' without a valid auth_type: adverts have none",
-        f"error: '{kind}' is not an authentication type: case counts, in keepalived too",
+        "error: the authentication block has no valid auth_type: adverts are not authenticated",
+        f"error: '{kind}' is not an authentication type: values are case-sensitive, as in keepalived",
     ]
     assert result.configuration.vrrp_instances[0].authentication is None
 
 
 @pytest.mark.parametrize("keyword", ["notify_master", "notify_backup", "notify_fault", "notify_stop", "notify"])
-def test_the_first_of_two_scripts_counts(keyword):
+def test_first_of_duplicate_notify_scripts_wins(keyword):
     result = with_instance(f"{keyword} /first\n{keyword} /second", SECURED)
-    assert messages(result) == [f"warning: '{keyword}' is given already: the first one counts, in keepalived too"]
+    assert messages(result) == [f"warning: duplicate '{keyword}' is ignored: the first occurrence applies, as in keepalived"]
     (found,) = [script for script in msgspec.structs.astuple(result.configuration.vrrp_instances[0].notify) if script]
     assert found.argv == ("/first",)
 
 
-def test_the_global_sync_daemon_wins_over_an_instance_s():
+def test_global_sync_daemon_overrides_instance_keyword():
     result = with_instance("lvs_sync_daemon_interface eth1", "global_defs {\nlvs_sync_daemon eth2\n}")
-    assert messages(result) == ["warning: the synchronisation daemon is declared already: ignored, in keepalived too"]
+    assert messages(result) == ["warning: connection sync is already configured: this line is ignored, as in keepalived"]
     assert result.configuration.global_defs.lvs_sync_daemon == SyncDaemon(interface="eth2")
 
 
 # -- vrrp_sync_group --------------------------------------------------------------------------------------------------
 
 
-def test_a_sync_group_holds_its_members_scripts_and_alerts():
+def test_sync_group_has_members_scripts_and_alerts():
     result = with_instance("", SECURED + "vrrp_sync_group G {\ngroup {\nVI VI\n}\nsmtp_alert\nnotify_master /m\nnotify /n\n}")
     (group,) = result.configuration.sync_groups
-    assert messages(result) == ["note: vrrp_sync_group 'G' has one member: there is nothing to synchronise"]
+    assert messages(result) == ["note: vrrp_sync_group 'G' has only one member: there is nothing to synchronise"]
     assert (group.name, group.members, group.smtp_alert) == ("G", ("VI",), True)
     assert group.notify == VrrpNotify(master=Script(("/m",)), any=Script(("/n",)))
 
@@ -702,28 +713,28 @@ def test_a_sync_group_holds_its_members_scripts_and_alerts():
 @pytest.mark.parametrize(
     ("text", "reported"),
     [
-        ("vrrp_sync_group G {\nVI\n}", ["error: vrrp_sync_group 'G' has no members: left out", "warning: unknown keyword 'VI'"]),
+        ("vrrp_sync_group G {\nVI\n}", ["error: vrrp_sync_group 'G' has no members: ignored", "warning: unknown keyword 'VI'"]),
         (
             "vrrp_sync_group G {\ngroup {\nA\n}\n}",
             ["error: vrrp_sync_group 'G' has no members", "error: vrrp_instance 'A' does not"],
         ),
-        ("vrrp_sync_group F {\ngroup {\nVI\n}\n}", ["error: vrrp_sync_group 'F' is there already: left out"]),
+        ("vrrp_sync_group F {\ngroup {\nVI\n}\n}", ["error: duplicate vrrp_sync_group 'F': ignored"]),
         (
             "vrrp_sync_group G {\ngroup {\nVI\n}\n}",
-            ["error: vrrp_sync_group 'G' has no members", "error: 'VI' is in group 'F' already"],
+            ["error: vrrp_sync_group 'G' has no members", "error: 'VI' is already in group 'F'"],
         ),
         ("vrrp_sync_group G {\ngroup VI\n}", ["error: vrrp_sync_group 'G' has no members", "error: 'group' needs a block"]),
         ("vrrp_sync_group {\n}", ["missing: 'vrrp_sync_group' needs a name"]),
     ],
 )
-def test_a_sync_group_without_members_is_left_out(text, reported):
+def test_invalid_sync_group_is_ignored(text, reported):
     result = with_instance("", f"vrrp_sync_group F {{\ngroup {{\nVI\n}}\n}}\n{text}")
     assert [group.name for group in result.configuration.sync_groups] == ["F"]
-    found = [message for message in messages(result) if not message.startswith("note: vrrp_sync_group 'F' has one member")]
+    found = [message for message in messages(result) if not message.startswith("note: vrrp_sync_group 'F' has only one member")]
     assert [message[: len(start)] for message, start in zip(found, reported, strict=True)] == reported
 
 
-def test_a_group_loses_an_instance_that_was_left_out():
+def test_sync_group_drops_ignored_instance():
     result = with_instance("", "vrrp_instance A {\n}\nvrrp_sync_group G {\ngroup {\nA\nVI\n}\n}")
     assert result.configuration.sync_groups[0].members == ("VI",)
 
@@ -763,7 +774,7 @@ def test_an_empty_name_is_reported(option):
         ("vrrp_transport udp", 1, 65535, 1),
     ],
 )
-def test_numbers_have_a_range(keyword, low, high, step):
+def test_numeric_keywords_enforce_their_range(keyword, low, high, step):
     values = (low - step, low, high, high + step)
     assert [out_of_range(with_instance(f"{keyword} {value}")) for value in values] == [True, False, False, True]
 
@@ -788,16 +799,16 @@ def bare(body, before=""):
             "",
             "ff02::12",
             3,
-            ["error: group 224.0.0.7 is of another IP version than the addresses: ff02::12 is used"],
+            ["error: multicast group 224.0.0.7 has a different IP version than the VIPs: ff02::12 is used"],
         ),
-        (SIX + "version 2", "", "ff02::12", 3, ["warning: VRRPv2 is for IPv4 alone: version 3 is used, unlike in keepalived"]),
+        (SIX + "version 2", "", "ff02::12", 3, ["warning: VRRPv2 supports only IPv4: version 3 is used, unlike in keepalived"]),
         (SIX, "global_defs {\nvrrp_version 2\n}\n", "ff02::12", 3, []),
         (
             "virtual_ipaddress {\n2001:db8::1\nfe80::1\n}",
             "",
             "ff02::12",
             3,
-            ["note: the first IPv6 address should be link-local, and 2001:db8::1 is not (RFC 9568 §5.2.9)"],
+            ["note: the first IPv6 address should be link-local, but 2001:db8::1 is not (RFC 9568 §5.2.9)"],
         ),
         ("virtual_ipaddress {\n2001:db8::1\n}\nunicast_peer {\n2001:db8::2\n}", "", "ff02::12", 3, []),
         ("no_virtual_ipaddress\nnative_ipv6", "", "ff02::12", 3, []),
@@ -806,7 +817,7 @@ def bare(body, before=""):
             "",
             "ff02::12",
             3,
-            ["error: 1 addresses of the other IP version are left out"],
+            ["error: virtual_ipaddress mixes IP versions: 1 address(es) of the other version are ignored"],
         ),
         ("no_virtual_ipaddress\nunicast_src_ip fe80::7\nunicast_peer {\nfe80::8\n}", "", "ff02::12", 3, []),
         ("no_virtual_ipaddress", "", "224.0.0.18", 2, []),
@@ -815,26 +826,26 @@ def bare(body, before=""):
             "",
             "224.0.0.18",
             2,
-            ["warning: the first address, 10.0.0.1, decides: adverts are IPv4"],
+            ["warning: native_ipv6 is ignored: the first address, 10.0.0.1, makes the adverts IPv4"],
         ),
     ],
 )
-def test_the_first_address_decides_about_ipv6(body, before, group, version, reported):
+def test_first_address_determines_ip_version(body, before, group, version, reported):
     result = bare(body, before)
     assert messages(result) == reported
     (found,) = result.configuration.vrrp_instances
     assert (found.multicast_group, found.version, found.is_ipv6) == (group, version, version == 3)
 
 
-def test_an_advert_over_ipv6_holds_as_many_addresses_as_a_packet():
+def test_ipv6_advert_is_limited_to_one_packet():
     listed = "\n".join(f"fe80::{number:x}" for number in range(1, 92))
     result = bare(f"virtual_ipaddress {{\n{listed}\n}}")
-    assert messages(result) == ["warning: an advert holds 89 addresses: the rest is treated as excluded"]
+    assert messages(result) == ["warning: an advert holds at most 89 addresses: the rest are treated as excluded"]
     (found,) = result.configuration.vrrp_instances
     assert (len(found.addresses), len(found.excluded_addresses)) == (89, 2)
 
 
-def test_instances_of_both_ip_versions_may_have_one_number():
+def test_ipv4_and_ipv6_instances_may_share_vrid():
     other = "vrrp_instance B {\ninterface eth0\nvirtual_router_id 9\nvirtual_ipaddress {\n10.0.0.1\n}\n}\n"
     assert [each.name for each in bare(SIX, other).configuration.vrrp_instances] == ["B", "A"]
 
@@ -851,18 +862,21 @@ AH = "authentication {\nauth_type AH\nauth_pass x\n}\nvirtual_ipaddress {\n10.0.
             AH + "state MASTER\npriority 200",
             AuthenticationType.AH,
             False,
-            ["warning: with auth_type AH a node must hear its peer before it becomes master: BACKUP is used, as in keepalived"],
+            [
+                "warning: with auth_type AH a node must receive its peer's adverts before it becomes master: "
+                "BACKUP is used, as in keepalived"
+            ],
         ),
-        (AH + "version 3", None, False, ["warning: VRRPv3 has no authentication: left out"]),
+        (AH + "version 3", None, False, ["warning: VRRPv3 has no authentication: the block is ignored"]),
         (
             AH + "vrrp_transport udp 5\nunicast_src_ip 10.0.0.7\nunicast_peer {\n10.0.0.8\n}",
             None,
             False,
-            ["error: AH is a header of IP, and adverts in UDP have none: left out"],
+            ["error: auth_type AH cannot be used with the UDP transport: the block is ignored"],
         ),
     ],
 )
-def test_ah(body, kind, master, reported):
+def test_ah_authentication_constraints(body, kind, master, reported):
     result = bare(body)
     assert messages(result) == reported
     (found,) = result.configuration.vrrp_instances
@@ -872,7 +886,7 @@ def test_ah(body, kind, master, reported):
 KEY = f"hex:{'5a' * 32}"
 
 
-def test_signatures_have_the_key_the_mode_and_a_time_window():
+def test_auth_hmac_sets_key_mode_and_time_window():
     (key,) = (HmacKey(1, b"Z" * 32),)
     assert instance(f"auth_hmac {{\nkey 1 {KEY}\nactive_key 1\n}}").auth_hmac == AuthHmac((key,), 1)
     slow = instance(f"advert_int 4\nauth_hmac {{\nkey 1 {'Z' * 32}\nactive_key 1\nmode permissive\n}}").auth_hmac
@@ -882,22 +896,25 @@ def test_signatures_have_the_key_the_mode_and_a_time_window():
 
 
 @pytest.mark.parametrize("body", [f"key 1 {KEY}", f"key 1 {KEY}\nactive_key 2", "key 1 short\nactive_key 1", ""])
-def test_a_file_with_which_adverts_would_not_be_signed_is_not_used(body):
+def test_auth_hmac_without_usable_active_key_is_fatal(body):
     result = with_instance(f"auth_hmac {{\n{body}\n}}")
     assert Severity.FATAL in [found.severity for found in result.findings]
 
 
-def test_a_down_delay_ends_before_a_backup_takes_over():
+def test_down_delay_is_capped_below_takeover_time():
     result = compiled(f"interface_up_down_delays {{\neth0 9 1\neth7 0.5\n}}\n{INSTANCE}")
     assert result.configuration.link_delays == (LinkDelay("eth0", 2.0, 1.0), LinkDelay("eth7", 0.5, 0.5))
-    assert any("a down delay of 2 s is used" in message for message in messages(result))
+    assert any(
+        "down delay of eth0 is so long that a backup would take over first: 2 s is used" in message
+        for message in messages(result)
+    )
 
 
 @pytest.mark.parametrize(
     ("everywhere", "own", "bursts"),
     [("", "", (1, 0, 1, 0)), ("vrrp_garp_master_repeat 3", "garp_master_delay 10", (3, 10, 3, 0))],
 )
-def test_min_garp_sets_only_what_nobody_has_set(everywhere: str, own: str, bursts: tuple[int, ...]) -> None:
+def test_min_garp_does_not_override_explicit_settings(everywhere: str, own: str, bursts: tuple[int, ...]) -> None:
     garp = instance(own, f"global_defs {{\n{everywhere}\nvrrp_min_garp\n}}").garp
     assert (garp.repeat, garp.delay_s, garp.lower_prio_repeat, garp.lower_prio_delay_s) == bursts
 
@@ -929,17 +946,19 @@ def test_dual_stack_keeps_the_addresses_that_adverts_cannot_list(lines, advertis
         ("native_ipv6\nunicast_src_ip 192.0.2.1\nunicast_peer {\n192.0.2.2\nfd00::2\n}", True, "", ("fd00::2",)),
     ],
 )
-def test_adverts_without_addresses_have_ends_of_one_ip_version(lines, ipv6, source, peers):
+def test_instance_without_vips_uses_one_ip_version_for_source_and_peers(lines, ipv6, source, peers):
     text = f"vrrp_instance VI {{\ninterface eth0\nvirtual_router_id 1\nno_virtual_ipaddress\n{lines}\n}}"
     (router,) = compiled(text).configuration.vrrp_instances
     assert (router.is_ipv6, router.source_address, router.unicast_peers) == (ipv6, source, peers)
 
 
-def test_a_sync_daemon_that_follows_no_instance_is_reported():
+def test_sync_daemon_with_unknown_instance_is_reported():
     result = with_instance("", "global_defs {\nlvs_sync_daemon eth0 V1\n}")
-    assert messages(result) == ["error: there is no vrrp_instance 'V1': this node never sends its connections"]
+    assert messages(result) == [
+        "error: lvs_sync_daemon refers to the unknown vrrp_instance 'V1': this node will never send its connections"
+    ]
 
 
-def test_an_instance_that_is_left_out_declares_no_sync_daemon():
+def test_ignored_instance_declares_no_sync_daemon():
     twin = INSTANCE.replace("VI {", "TWIN {\nlvs_sync_daemon_interface eth1")
     assert with_instance("", twin).configuration.global_defs.lvs_sync_daemon is None

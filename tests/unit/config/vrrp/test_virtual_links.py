@@ -1,4 +1,4 @@
-"""Which interfaces an instance makes, and which address is on which of them (keepalived.conf(5), "use_vmac")."""
+"""Tests for the interfaces that an instance creates, and the assignment of VIPs to them (keepalived.conf(5), "use_vmac")."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def links(body, outside=""):
         ("use_vmac a-name-that-is-too-long", ("vrrp.1", "eth0", OURS)),
     ],
 )
-def test_a_macvlan_has_the_virtual_hardware_address_or_a_given_one(line, expected):
+def test_macvlan_has_virtual_or_configured_mac_address(line, expected):
     assert links(line) == [expected]
 
 
@@ -36,7 +36,7 @@ def test_adverts_and_addresses_are_on_the_macvlan():
     assert instance("use_vmac\nunicast_peer {\n10.0.0.2\n}").advert_link == ""
 
 
-def test_addresses_elsewhere_have_macvlans_only_where_these_are_asked_for():
+def test_vips_on_other_interfaces_get_macvlans_only_on_request():
     excluded = "virtual_ipaddress_excluded {\n192.0.2.2 dev eth1%s\n192.0.2.3 dev eth1\n}"
     devices = [each.device for each in instance("use_vmac\n" + excluded % "").excluded_addresses]
     assert devices == ["eth1", "eth1"]
@@ -48,7 +48,7 @@ def test_addresses_elsewhere_have_macvlans_only_where_these_are_asked_for():
     assert [(link.name, link.base) for link in every.virtual_links] == [("vrrp.1", "eth0"), ("vrrp.1.1", "eth1")]
 
 
-def test_names_are_unique_and_keep_the_number_of_the_router():
+def test_link_names_are_unique_and_contain_vrid():
     text = "vrrp_instance {0} {{\ninterface {1}\nvirtual_router_id 51\nuse_vmac {2}\nvirtual_ipaddress {{\n192.0.2.{0}\n}}\n}}\n"
     found = compiled(text.format(1, "eth0", "") + text.format(2, "eth1", "") + text.format(3, "eth2", "vrrp.51"))
     names = [link.name for each in found.configuration.vrrp_instances for link in each.virtual_links]
@@ -56,8 +56,8 @@ def test_names_are_unique_and_keep_the_number_of_the_router():
     assert links("use_vmac", "global_defs {\nvmac_prefix a-long-prefix-\n}\n")[0][0] == "a-long-prefix.1"
 
 
-def test_an_ipvlan_has_a_mode_and_no_hardware_address():
+def test_ipvlan_has_mode_and_no_mac_address():
     expected = VirtualLink(name="vip0", base="eth0", kind=LinkKind.IPVLAN, mode="private")
     assert instance("use_ipvlan vip0 private").virtual_links == (expected,)
     result = with_instance("use_vmac\nuse_ipvlan")
-    assert "warning: use_vmac is given as well: use_ipvlan is ignored" in messages(result)
+    assert "warning: use_vmac is also set: use_ipvlan is ignored" in messages(result)
