@@ -1,6 +1,6 @@
-"""What programs of others rely on, a line for each: commands and their flags, JSON, routes, metrics and keywords.
+"""Lists the public interface, one item per line: commands and flags, JSON keys, routes, metrics and keywords.
 
-``python -m tests.interface > tests/interface.txt`` adds what is new. No release may lose a line that a former one has.
+``python -m tests.interface > tests/interface.txt`` adds new items. No release may remove a line that an earlier one had.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ from tests.unit.web.fake_client import snapshot
 
 
 def commands(command: click.Command, words: str) -> Iterator[str]:
-    """Yield a command, its flags and arguments, and those below it."""
+    """Yield a command, its flags and arguments, and its subcommands."""
     yield words
     context = click.Context(command)
     for parameter in command.get_params(context):
-        if {*parameter.opts} <= {"-h", "--help"}:  # every command has them, by the names that the first call gave them
+        if {*parameter.opts} <= {"-h", "--help"}:  # on every command; names depend on the first invocation
             continue
         if isinstance(parameter, click.Option):
             yield from (
@@ -54,7 +54,7 @@ def commands(command: click.Command, words: str) -> Iterator[str]:
 
 
 def leaves(shape: dict[str, Any], known: dict[str, Any], path: str, seen: tuple[str, ...] = ()) -> Iterator[str]:
-    """Yield every key of a JSON schema with its type, and the words that a string may be."""
+    """Yield every key of a JSON schema with its type, and the values of each enum."""
     if "$ref" in shape:
         name = shape["$ref"].rpartition("/")[2]
         if name not in seen:
@@ -82,7 +82,7 @@ def json_of(kind: Any, path: str) -> Iterator[str]:
 
 
 def former_names() -> Iterator[str]:
-    """Yield the names that ``relevo config`` adds to the model."""
+    """Yield the legacy keys that ``relevo config`` adds to the model."""
     text = "virtual_server 192.0.2.1 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\nHTTP_GET {\nurl {\npath /\n}\n}\n}\n}\n"
     text += "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\ntrack_interface {\neth1\n}\n}"
     before = without_secrets(compile_text(text, "-").configuration)

@@ -1,8 +1,8 @@
-"""Reasons by the sentence that people read, for tests that are dialogues."""
+"""Helper for scenario tests that compares reasons by their rendered text."""
 
 
 class because:
-    """Equals whatever says ``sentence``; an empty one equals no reason."""
+    """Equals any value whose text is ``sentence``; an empty sentence equals a missing reason."""
 
     def __init__(self, sentence):
         self.sentence = str(sentence)

@@ -1,4 +1,4 @@
-"""Bytes that are no UTF-8 pass through text, and what is printed steers no terminal."""
+"""Tests of lossless decoding of invalid UTF-8, and of escaping terminal control characters."""
 
 import json
 import os
@@ -13,21 +13,21 @@ from relevo.non_utf8 import bytes_of, has_foreign, in_one_line, text_of, visible
 
 @given(st.binary() | st.text().map(str.encode))
 @example(b"gr\xfcn")
-@example("\U0010fe80\U0010fefc".encode())  # the characters that stand for bytes, in a file
+@example("\U0010fe80\U0010fefc".encode())  # the escape characters themselves, in the input
 @example("\U0010fe80".encode() + b"\xfc")
 @example(b"\xf4\x8f\xba")
-def test_every_byte_comes_back_and_the_text_can_be_sent(data):
+def test_bytes_round_trip_and_text_is_serialisable(data):
     text = text_of(data)
     assert bytes_of(text) == data
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(text)) == json.loads(msgspec.json.encode(text)) == text
 
 
-def test_a_path_as_python_has_it_gives_its_bytes_too():
+def test_surrogate_escaped_path_is_encoded_to_its_bytes():
     assert bytes_of(os.fsdecode(b"/pr\xfcfen/\xc3\xbc")) == b"/pr\xfcfen/\xc3\xbc"
 
 
 @given(st.text(st.characters(max_codepoint=0x10FDFF, exclude_categories=["Cs"])))
-def test_utf_8_is_read_as_it_is(text):
+def test_valid_utf8_is_decoded_unchanged(text):
     assert text_of(text.encode()) == text
     assert not has_foreign(text)
 
@@ -43,9 +43,9 @@ def test_utf_8_is_read_as_it_is(text):
         ("\udcfc\ud800", r"\xfc\ud800"),
     ],
 )
-def test_what_would_steer_a_terminal_is_written_out(text, shown):
+def test_control_characters_are_escaped(text, shown):
     assert visible(text) == shown
 
 
-def test_a_part_of_a_line_has_no_end_of_a_line():
+def test_single_line_escaping_covers_tabs_and_newlines():
     assert in_one_line(" disk\tswap\r\n字\x1b[2J\n") == r"disk\x09swap\x0d\x0a字\x1b[2J"

@@ -1,4 +1,4 @@
-"""Two builds can be told apart, and the later one is newer to pip and to Debian."""
+"""Each build has a distinct version, and pip and Debian sort a later build as newer."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ NEXT = Version(relevo.__version__).base_version
         ("", f"{NEXT}.dev0"),
     ],
 )
-def test_a_build_is_named_after_its_tag_or_its_commit(revision: str, version: str) -> None:
+def test_build_version_comes_from_tag_or_commit(revision: str, version: str) -> None:
     spec = importlib.util.spec_from_file_location("relevo_version", FILE)
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)
@@ -36,14 +36,14 @@ def test_a_build_is_named_after_its_tag_or_its_commit(revision: str, version: st
     assert Version("0.1.0") < Version(version) <= Version(NEXT)
 
 
-def test_the_changelog_begins_with_the_release_that_is_being_made() -> None:
+def test_changelog_starts_with_next_release() -> None:
     assert re.findall(r"^## (\S+?),?(?: .*)?$", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), re.M)[0] == NEXT
 
 
-def test_a_commit_after_a_release_is_on_the_way_to_the_next_one() -> None:
-    """Otherwise its version would come before that release."""
+def test_version_is_bumped_after_release() -> None:
+    """Otherwise a later commit would sort before that release."""
     command = ["git", "-C", str(ROOT), "tag", "--merged", "HEAD~1", "--list", f"v{NEXT}"]
     asked = subprocess.run(command, capture_output=True, text=True, check=False) if shutil.which("git") else None
     if asked is None or asked.returncode:
-        pytest.skip("no repository with its history")
-    assert asked.stdout == "", "this release is made: relevo/__init__.py has to name the next one"
+        pytest.skip("git history is not available")
+    assert asked.stdout == "", "this version is already released: set the next one in relevo/__init__.py"

@@ -1,4 +1,4 @@
-"""Which connections a filter matches."""
+"""Tests of connection filter matching."""
 
 from __future__ import annotations
 
@@ -49,12 +49,12 @@ TEMPLATE = Connection(
         ({"templates": False}, True, False),
     ],
 )
-def test_every_field_given_must_fit(fields: dict[str, object], connection: bool, template: bool) -> None:
+def test_all_given_fields_must_match(fields: dict[str, object], connection: bool, template: bool) -> None:
     matches = ConnectionFilter(**fields).test()  # type: ignore[arg-type]
     assert (matches(CONNECTION), matches(TEMPLATE)) == (connection, template)
 
 
 @pytest.mark.parametrize("text", ["host", "10.0.0.0/33", "10.0.0", "10.0.0.1:80"])
-def test_what_is_no_address_is_refused(text: str) -> None:
+def test_invalid_address_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="does not appear to be"):
         ConnectionFilter(server=text).test()

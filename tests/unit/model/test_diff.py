@@ -1,4 +1,4 @@
-"""What a reload changes."""
+"""Tests of the comparison helpers for reloads."""
 
 from relevo.model import (
     Endpoint,
@@ -27,11 +27,11 @@ def test_values_are_added_removed_and_changed_by_name():
     assert found == Changes(added=(instance("D"),), removed=(instance("A"),), changed=((instance("B"), changed),))
 
 
-def test_fields_that_differ_are_named():
+def test_changed_fields_are_listed():
     assert changed_fields(instance("B"), instance("B", priority=9, preempt=False)) == {"priority", "preempt"}
 
 
-def test_checks_are_named_by_kind_and_order_so_that_settings_may_change():
+def test_checks_are_identified_by_type_and_index():
     at = Endpoint("10.0.0.1", 80)
     tcp = TcpCheck(timing=TIMING, connect=at, connect_timeout_s=1.0)
     web = HttpCheck(timing=TIMING, connect=at, connect_timeout_s=1.0, urls=(), tls=True)

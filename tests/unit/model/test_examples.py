@@ -1,4 +1,4 @@
-"""The pieces of a configuration that the pages of the model begin with can be used as they stand."""
+"""The configuration examples in the model's module docstrings must be valid."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.unit.config.compile_shortcuts import INSTANCE
 
 
 def examples() -> Iterator[tuple[str, str]]:
-    """Yield the name of each module, and the indented lines of its docstring, where these have a block."""
+    """Yield the name and the indented docstring lines of each module whose docstring contains a configuration block."""
     for module in pkgutil.iter_modules(relevo.model.__path__):
         docstring = import_module(f"relevo.model.{module.name}").__doc__ or ""
         example = "\n".join(line for line in docstring.splitlines() if line.startswith("    "))
@@ -26,14 +26,14 @@ def examples() -> Iterator[tuple[str, str]]:
 EXAMPLES = dict(examples())
 
 
-def test_there_are_examples() -> None:
+def test_examples_are_found() -> None:
     assert {"checks", "services", "vrrp"} <= EXAMPLES.keys()
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_an_example_is_used_without_a_finding(name: str) -> None:
+def test_example_compiles_without_errors_or_warnings(name: str) -> None:
     text = EXAMPLES[name]
-    if "vrrp_instance" not in text and "virtual_server" not in text:  # with nothing to run, a file is refused
+    if "vrrp_instance" not in text and "virtual_server" not in text:  # a file with nothing to run is rejected
         text += INSTANCE
     result = compile_text(text, f"{name}.conf")
     findings = [finding for finding in result.findings.in_order() if finding.severity is not Severity.NOTE]

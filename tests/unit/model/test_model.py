@@ -1,4 +1,4 @@
-"""What the values of a configuration say of themselves."""
+"""Tests of names, formatting and serialisation of model values."""
 
 import msgspec
 import pytest
@@ -64,12 +64,12 @@ WHOLE = Configuration(
         (Endpoint("2001:db8::1", 80), "[2001:db8::1]:80", "[2001:db8::1]:tcp:80"),
     ],
 )
-def test_endpoints_are_spelled_plainly_and_as_keepalived_does(endpoint, text, formatted):
+def test_endpoint_plain_and_keepalived_formats(endpoint, text, formatted):
     assert str(endpoint) == text
     assert endpoint.formatted(Protocol.TCP) == formatted
 
 
-def test_endpoints_are_ordered_and_can_be_keys():
+def test_endpoints_are_sortable_and_hashable():
     assert sorted([Endpoint("b", 1), Endpoint("a", 2), Endpoint("a", 1)]) == [
         Endpoint("a", 1),
         Endpoint("a", 2),
@@ -78,7 +78,7 @@ def test_endpoints_are_ordered_and_can_be_keys():
     assert {HERE: 1}[Endpoint("192.0.2.1", 80)] == 1
 
 
-def test_a_service_is_named_as_keepalived_names_it():
+def test_service_name_uses_keepalived_format():
     assert SERVICE.name == "[192.0.2.1]:tcp:80"
     assert msgspec.structs.replace(SERVICE, protocol=Protocol.UDP).name == "[192.0.2.1]:udp:80"
 
@@ -88,30 +88,30 @@ def test_checks_are_named_by_their_keyword(check, name):
     assert check.name == name
 
 
-def test_a_virtual_address_is_spelled_with_its_prefix():
+def test_vip_is_formatted_with_prefix_length():
     assert str(VirtualAddress(address="192.0.2.1", prefix_length=24)) == "192.0.2.1/24"
 
 
-def test_a_whole_configuration_survives_json_and_msgpack():
+def test_configuration_round_trips_through_json_and_msgpack():
     assert msgspec.json.decode(msgspec.json.encode(WHOLE), type=Configuration) == WHOLE
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(WHOLE), type=Configuration) == WHOLE
 
 
-def test_a_configuration_is_frozen_and_can_be_hashed():
+def test_configuration_is_frozen_and_hashable():
     with pytest.raises(AttributeError):
         WHOLE.global_defs = GlobalDefs()
     assert hash(WHOLE) == hash(msgspec.structs.replace(WHOLE))
 
 
-def test_nothing_declared_is_the_default():
+def test_empty_configuration_equals_defaults():
     assert Configuration() == Configuration(global_defs=GlobalDefs(), vrrp_instances=(), sync_groups=(), virtual_servers=())
 
 
 @pytest.mark.parametrize("formatted", [repr(SECRET), str(SECRET), repr(WHOLE), f"{SECRET}"])
-def test_a_secret_is_in_no_repr(formatted):
+def test_secret_is_masked_in_repr(formatted):
     assert "hush" not in formatted
     assert "***" in formatted
 
 
-def test_a_secret_is_not_in_what_rich_prints():
+def test_secret_is_masked_in_rich_output():
     assert "hush" not in pretty_repr(WHOLE)

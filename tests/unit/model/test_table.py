@@ -1,4 +1,4 @@
-"""Entries, operations and states of a data plane, in JSON and back."""
+"""Tests of JSON round trips of data plane entries, operations and states."""
 
 import typing
 
@@ -40,7 +40,7 @@ OPERATIONS = [
     ("key", "text"),
     [(KEY, "TCP 192.0.2.1:80"), (ServiceKey(Protocol.UDP, Endpoint("2001:db8::1", 53)), "UDP [2001:db8::1]:53")],
 )
-def test_a_service_key_is_spelled_with_its_protocol(key, text):
+def test_service_key_is_formatted_with_protocol(key, text):
     assert str(key) == text
 
 
@@ -79,7 +79,7 @@ def test_operations_are_frozen(operation):
         ),
     ],
 )
-def test_what_is_wanted_and_seen_survives_json(value):
+def test_desired_and_observed_state_round_trip_through_json(value):
     assert msgspec.json.decode(msgspec.json.encode(value), type=type(value)) == value
 
 

@@ -1,4 +1,4 @@
-"""Snapshots of services: where servers are, and which there are."""
+"""Tests of virtual server and real server snapshots."""
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ def shown(story):
     return ServiceView(host.balancer, {state.service.key: state for state in host.table.values()}, 0.0).services()
 
 
-def test_a_server_of_every_port_has_that_of_its_service_in_the_plane_or_not():
+def test_server_without_port_inherits_service_port():
     members = tuple(ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", port)) for port in (80, 443))
     anywhere = [Endpoint(at(number).address) for number in (1, 2)]
     declared = [replace(server(1 + n, forwarding=Forwarding.DR), endpoint=endpoint) for n, endpoint in enumerate(anywhere)]
@@ -31,7 +31,7 @@ def test_a_server_of_every_port_has_that_of_its_service_in_the_plane_or_not():
     ]
 
 
-def test_a_real_server_that_is_the_sorry_server_too_is_there_once():
+def test_real_server_that_is_also_sorry_server_is_listed_once():
     story = Story(service(server(1), server(2), sorry_server=at(2)), dead=[at(1)])
     for _ in range(2):
         (virtual,) = shown(story.wait(12.0))
@@ -39,7 +39,7 @@ def test_a_real_server_that_is_the_sorry_server_too_is_there_once():
         story.dead = {at(1), at(2)}
 
 
-def test_what_an_agent_said_last_is_a_value_while_it_is_silent():
+def test_stale_agent_result_keeps_structured_reason():
     story = Story(service(server(1))).wait(12.0)
     ((key, runner),) = story.host.balancer.services.checks.runners.items()
     for detail in (Reason(Why.SILENT, ("50%", "timeout")), "50%"):
@@ -49,19 +49,19 @@ def test_what_an_agent_said_last_is_a_value_while_it_is_silent():
         assert (real.checks[0].last_result, real.checks[0].why) == (str(detail), detail if isinstance(detail, Reason) else UNSET)
 
 
-def test_a_check_that_this_node_cannot_make_keeps_its_server_and_is_a_problem_until_it_can():
+def test_check_that_cannot_run_keeps_server_up_and_raises_problem():
     story = Story(service(server(1))).wait(12.0)
     ((key, runner),) = story.host.balancer.services.checks.runners.items()
     for _ in range(5):
         runner.running = True
         assert story.host.balancer.receive(ProbeFinished(key, Result.not_asked("no port")), 12.0) == []
     (problem,) = verdict(node(*shown(story))).problems
-    assert (problem.kind, problem.subject, problem.reason) == ("check_not_run", "TCP_CHECK 10.0.0.1:80", "not asked: no port")
+    assert (problem.kind, problem.subject, problem.reason) == ("check_not_run", "TCP_CHECK 10.0.0.1:80", "not run: no port")
     assert verdict(node(*shown(story.wait(2.0)))).problems == ()
 
 
-def test_a_service_has_the_bytes_that_its_plane_counts():
-    """Its servers may have fewer: some are gone."""
+def test_service_counters_come_from_data_plane():
+    """The sum over its servers can be lower, because some were removed."""
     story = Story(service(server(1))).wait(12.0)
     states = {
         state.service.key: replace(state, traffic=Traffic(connections=3, bytes_in=500, bytes_out=900))
@@ -71,7 +71,7 @@ def test_a_service_has_the_bytes_that_its_plane_counts():
     assert (virtual.connections, virtual.bytes_in, virtual.bytes_out) == (3, 500, 900)
 
 
-def test_a_server_has_the_order_with_who_gave_it_when_and_why():
+def test_server_snapshot_has_override_user_time_and_reason():
     story = Story(service(server(1), server(2)))
     (virtual,) = shown(story)
     order = ServerOrder(virtual.name, str(at(1)), ServerMode.DRAIN, by="anna", at=5.0, reason="disk swap")

@@ -1,4 +1,4 @@
-"""Which certificates have to be replaced, and when that is said."""
+"""Tests of certificate expiry problems."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ HOUR, DAY = 3600.0, 86400.0
 
 
 def certificate(ends_s: float, lives_s: float = 90 * DAY, name: str = "shop.example.com") -> Certificate:
-    """Return one that ends in so many seconds."""
+    """Return a certificate that expires in ``ends_s`` seconds."""
     return Certificate(name=name, fingerprint_sha256=f"{ends_s}", begins_at=NOW + ends_s - lives_s, ends_at=NOW + ends_s)
 
 
@@ -42,7 +42,7 @@ def certificate(ends_s: float, lives_s: float = 90 * DAY, name: str = "shop.exam
     ],
     ids=["a year", "90 days", "47 days", "a week", "six hours"],
 )
-def test_a_certificate_is_no_problem_before_it_should_have_been_renewed(lives_s: float, renewed_s: float, late_s: float) -> None:
+def test_certificate_is_reported_only_after_renewal_is_overdue(lives_s: float, renewed_s: float, late_s: float) -> None:
     assert fault(certificate(renewed_s, lives_s), NOW) is None
     assert fault(certificate(late_s, lives_s), NOW) is Why.CERTIFICATE_ENDS
     assert fault(certificate(0, lives_s), NOW) is Why.CERTIFICATE_ENDED
@@ -50,7 +50,7 @@ def test_a_certificate_is_no_problem_before_it_should_have_been_renewed(lives_s:
 
 
 def showing(number: int, shown: Certificate | None, port: int = 80, **changes: Any) -> ServerSnapshot:
-    """Return a server that showed a certificate to a check at ``port``."""
+    """Return a server that presented a certificate to a check on ``port``."""
     check = CheckSnapshot(kind="SSL_GET", target=f"10.0.0.{number}:{port}", up=True, state="UP", certificate=shown)
     return server(number, checks=(check,), **changes)
 
@@ -61,22 +61,22 @@ def problems(snapshot: Snapshot) -> list[Condition]:
     return list(listed)
 
 
-def test_servers_with_one_certificate_or_with_one_name_are_one_problem() -> None:
+def test_certificates_with_same_name_are_one_problem() -> None:
     five_days = [showing(number, certificate(5 * DAY + number % 2)) for number in range(1, 11)]
     (problem,) = problems(node(service(*five_days), service(*five_days[:3], port=443)))
     assert (problem.level, problem.subject) == (Level.WARNING, "certificate shop.example.com")
     assert problem.reason == (
-        "it ends on 2027-01-20 08:00 UTC; shown by 10.0.0.1:80, 10.0.0.2:80, 10.0.0.3:80, 10.0.0.4:80, 10.0.0.5:80, …"
+        "expires on 2027-01-20 08:00 UTC; presented by 10.0.0.1:80, 10.0.0.2:80, 10.0.0.3:80, 10.0.0.4:80, 10.0.0.5:80, …"
     )
     assert (problem.since_at, problem.ask) == (None, "relevo explain 10.0.0.1:80")
 
 
-def test_one_that_was_forgotten_on_a_server_stands_beside_those_that_end_soon() -> None:
+def test_expired_certificate_is_reported_separately_from_expiring_ones() -> None:
     servers = [showing(1, certificate(5 * DAY)), showing(2, certificate(-DAY)), showing(3, certificate(80 * DAY))]
     both = problems(node(service(*servers)))
     assert [(problem.level, problem.reason, problem.since_at) for problem in both] == [
-        (Level.CRITICAL, "it ended on 2027-01-14 08:00 UTC; shown by 10.0.0.2:80", NOW - DAY),
-        (Level.WARNING, "it ends on 2027-01-20 08:00 UTC; shown by 10.0.0.1:80", None),
+        (Level.CRITICAL, "expired on 2027-01-14 08:00 UTC; presented by 10.0.0.2:80", NOW - DAY),
+        (Level.WARNING, "expires on 2027-01-20 08:00 UTC; presented by 10.0.0.1:80", None),
     ]
 
 
@@ -89,23 +89,23 @@ def test_one_that_was_forgotten_on_a_server_stands_beside_those_that_end_soon() 
         (showing(1, certificate(-DAY), order="drain", weight=0), Level.WARNING),
         (showing(1, certificate(-DAY), order="maint", in_plane=False), Level.WARNING),
     ],
-    ids=["ended", "not valid yet", "only checks get it", "drained", "taken out"],
+    ids=["expired", "not valid yet", "check port only", "drained", "maintenance"],
 )
-def test_it_is_critical_when_clients_get_what_is_not_valid(shown: ServerSnapshot, level: Level) -> None:
+def test_invalid_certificate_served_to_clients_is_critical(shown: ServerSnapshot, level: Level) -> None:
     (problem,) = problems(node(service(server(9), shown)))
     assert problem.level is level
 
 
-def test_files_of_this_node_are_no_outage() -> None:
+def test_local_certificate_is_only_a_warning() -> None:
     shown = node(web_certificate=certificate(-DAY, name="/etc/relevo/web.pem"))
     shown = replace(shown, balancer=replace(shown.balancer, certificates=(certificate(DAY, name="/etc/relevo/check.pem"),)))
     assert [(problem.level, str(problem), problem.ask) for problem in problems(shown)] == [
-        (Level.WARNING, "certificate /etc/relevo/web.pem must be replaced: it ended on 2027-01-14 08:00 UTC", "relevo reload"),
-        (Level.WARNING, "certificate /etc/relevo/check.pem must be replaced: it ends on 2027-01-16 08:00 UTC", "relevo reload"),
+        (Level.WARNING, "certificate /etc/relevo/web.pem must be replaced: expired on 2027-01-14 08:00 UTC", "relevo reload"),
+        (Level.WARNING, "certificate /etc/relevo/check.pem must be replaced: expires on 2027-01-16 08:00 UTC", "relevo reload"),
     ]
 
 
-def test_a_check_has_the_certificate_that_its_server_showed() -> None:
+def test_check_snapshot_has_presented_certificate() -> None:
     balancer = Story(declared_service(declared_server(1))).wait(12.0).host.balancer  # type: ignore[no-untyped-call]
     ((key, runner),) = balancer.services.checks.runners.items()
     runner.running = True
@@ -115,7 +115,7 @@ def test_a_check_has_the_certificate_that_its_server_showed() -> None:
     assert check.certificate is shown
 
 
-def test_a_server_is_explained_with_its_certificate_once() -> None:
+def test_explain_lists_each_certificate_once() -> None:
     shown = showing(1, certificate(DAY))
     said = [str(sentence) for sentence in explain.server(replace(shown, checks=shown.checks * 2), NOW)]
     told = "Its certificate for shop.example.com is valid from 2026-10-18 08:00 UTC to 2027-01-16 08:00 UTC."

@@ -1,4 +1,4 @@
-"""What changes of a file mean. That clients then meet it is shown by ``tests/netns/test_plan_predictions.py``."""
+"""Tests of reload impact predictions. ``tests/netns/test_plan_predictions.py`` verifies them with real clients."""
 
 from __future__ import annotations
 
@@ -63,13 +63,13 @@ def only(old, new, **known):
     return consequence.certainty, str(consequence.why)
 
 
-# -- what has no rule ----------------------------------------------------------------------------------------------------
+# -- settings without a rule ---------------------------------------------------------------------------------------------
 
 
 def grown(value):
-    """Return a value as it would be if its type had one more setting, off and on."""
-    kind = msgspec.defstruct("Grown", [("patience", bool, False)], bases=(type(value),), frozen=True, kw_only=True)
-    return kind, *(kind(**msgspec.structs.asdict(value), patience=on) for on in (False, True))
+    """Return a subclass of the value's type with one extra setting, and instances with that setting off and on."""
+    kind = msgspec.defstruct("Grown", [("new_setting", bool, False)], bases=(type(value),), frozen=True, kw_only=True)
+    return kind, *(kind(**msgspec.structs.asdict(value), new_setting=on) for on in (False, True))
 
 
 def declarations(value):
@@ -81,7 +81,7 @@ def declarations(value):
             yield from declarations(part)
 
 
-def test_a_setting_that_is_added_to_any_declaration_is_not_known(monkeypatch):
+def test_new_model_field_has_unknown_impact(monkeypatch):
     whole = model(FILE + "web {\n listen 127.0.0.1\n}\n")
     tried = [value for value in declarations(whole) if type(value) in RULES]
     assert len({type(value) for value in tried}) > 10
@@ -89,22 +89,24 @@ def test_a_setting_that_is_added_to_any_declaration_is_not_known(monkeypatch):
         kind, off, on = grown(value)
         monkeypatch.setitem(RULES, kind, RULES[type(value)])
         ((rule, change),) = reload_impact._changes(off, on, "", ())
-        assert [(told.certainty, told.subjects) for told in rule(change, situation(whole, whole))] == [(NOT_KNOWN, ("patience",))]
+        assert [(impact.certainty, impact.subjects) for impact in rule(change, situation(whole, whole))] == [
+            (NOT_KNOWN, ("new_setting",))
+        ]
 
 
-def test_every_rule_is_for_a_setting_that_exists():
+def test_every_rule_refers_to_an_existing_field():
     assert [(kind, field) for kind, rules in RULES.items() for field in rules if field not in kind.__struct_fields__] == []
 
 
-def test_a_keyword_without_a_rule_is_named():
+def test_setting_without_rule_is_listed_as_unknown():
     (consequence,) = foreseen("router_id A", "router_id A\n lvs_timeouts tcp 5")
     assert (consequence.certainty, consequence.subjects) == (NOT_KNOWN, ("global_defs lvs_timeouts",))
 
 
-def test_another_content_of_a_file_is_judged_by_what_it_is_for():
+def test_changed_file_content_is_assessed_by_purpose():
     same = situation(Configuration(), Configuration())
-    purposes = ("web", "access", "auth_hmac", "of next year")
-    certainties = [told.certainty for purpose in purposes for told in reload_impact.of_file(purpose, "/f", same)]
+    purposes = ("web", "access", "auth_hmac", "future purpose")
+    certainties = [impact.certainty for purpose in purposes for impact in reload_impact.of_file(purpose, "/f", same)]
     assert certainties == [HARMLESS, NOT_KNOWN, NOT_KNOWN, NOT_KNOWN]
 
 
@@ -120,12 +122,12 @@ def test_another_content_of_a_file_is_judged_by_what_it_is_for():
         ("unicast_peer { 10.0.0.2 }", "unicast_peer"),
     ],
 )
-def test_what_both_nodes_must_share_is_named(line, keyword):
+def test_setting_that_must_match_on_all_nodes_is_named(line, keyword):
     certainty, said = only("priority 100", f"priority 100\n {line}")
-    assert (certainty, keyword in said, "two may be master" in said, "hush" in said) == (NOT_KNOWN, True, True, False)
+    assert (certainty, keyword in said, "can cause split brain" in said, "hush" in said) == (NOT_KNOWN, True, True, False)
 
 
-def test_backups_of_version_3_follow_another_interval():
+def test_advert_interval_change_is_harmless_with_vrrp_v3():
     assert (
         only("advert_int 1", "advert_int 5", file=FILE.replace("priority", "version 3\n advert_int 1\n priority"))[0] == HARMLESS
     )
@@ -136,70 +138,70 @@ TRACKING = replace(BACKUP, priority=140, trackers=(TrackerSnapshot(kind="script"
 
 
 @pytest.mark.parametrize(
-    ("running", "new", "certainty", "says"),
+    ("running", "new", "certainty", "expected"),
     [
-        (MASTER, "priority 200", HARMLESS, "do not leave"),
-        (MASTER, "priority 99", NOT_KNOWN, "if a backup has more than 99"),
-        (PREEMPTED, "priority 90", NOT_KNOWN, "if a backup has more than 90"),
-        (PREEMPTED, "priority 70", HAPPENS, "move to 10.0.0.2, last heard with priority 80"),
-        (BACKUP, "priority 149", HARMLESS, "leaves the addresses to 10.0.0.2"),
+        (MASTER, "priority 200", HARMLESS, "does not move the VIPs away"),
+        (MASTER, "priority 99", NOT_KNOWN, "if a backup has a priority above 99"),
+        (PREEMPTED, "priority 90", NOT_KNOWN, "if a backup has a priority above 90"),
+        (PREEMPTED, "priority 70", HAPPENS, "move to 10.0.0.2 (last known priority 80)"),
+        (BACKUP, "priority 149", HARMLESS, "VIPs stay on 10.0.0.2"),
         (BACKUP, "priority 150", NOT_KNOWN, "may take"),
-        (BACKUP, "priority 151", HAPPENS, "takes the addresses from 10.0.0.2, which has priority 150; open connections end"),
-        (BACKUP, "priority 151\n nopreempt", HARMLESS, "leaves the addresses"),
-        (TRACKING, "priority 120", HAPPENS, "takes the addresses"),
+        (BACKUP, "priority 151", HAPPENS, "takes over the VIPs from 10.0.0.2 (priority 150); a failover drops established"),
+        (BACKUP, "priority 151\n nopreempt", HARMLESS, "VIPs stay on"),
+        (TRACKING, "priority 120", HAPPENS, "takes over the VIPs"),
         (replace(BACKUP, why=Reason(Why.HANDED_OVER, ("10.0.0.2",))), "priority 151", NOT_KNOWN, "may take"),
         (replace(BACKUP, state="FAULT"), "priority 151", NOT_KNOWN, "may move"),
     ],
 )
-def test_a_priority_is_judged_by_those_that_were_heard(running, new, certainty, says):
+def test_priority_change_is_assessed_against_known_priorities(running, new, certainty, expected):
     judged, said = only("priority 100", new, running=running)
     assert judged == certainty
-    assert says in said
+    assert expected in said
 
 
-@pytest.mark.parametrize(("plane", "says"), [("ebpf", "go on if they are synchronised"), ("proxy", "open connections end")])
-def test_connections_survive_a_move_only_where_they_are_synchronised(plane, says):
+@pytest.mark.parametrize(("plane", "expected"), [("ebpf", "synchronised connections survive"), ("proxy", "drops established")])
+def test_connections_survive_failover_only_with_sync(plane, expected):
     synced = FILE.replace("router_id A", "lvs_sync_daemon eth0 V")
-    assert says in only("priority 100", "priority 90", file=synced, plane=plane)[1]
+    assert expected in only("priority 100", "priority 90", file=synced, plane=plane)[1]
 
 
 # -- services ------------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("kind", "needs"), [("DR", "address without ARP"), ("TUN", "tunnel"), ("FULLNAT", "all have the director's address")]
+    ("kind", "needs"), [("DR", "VIP without answering ARP"), ("TUN", "tunnel"), ("FULLNAT", "all come from the node's address")]
 )
-def test_another_lb_kind_says_once_what_the_servers_need(kind, needs):
+def test_lb_kind_change_reports_server_requirements_once(kind, needs):
     (consequence,) = foreseen("lb_kind NAT", f"lb_kind {kind}", plane="ipvs")
     assert (consequence.certainty, len(consequence.subjects)) == (NOT_KNOWN, 2)
     assert needs in str(consequence.why)
 
 
-def test_another_lb_kind_breaks_open_connections_on_the_ebpf_plane():
+def test_lb_kind_change_breaks_connections_on_ebpf():
     breaks, needs = foreseen("lb_kind NAT", "lb_kind DR", plane="ebpf")
     assert (breaks.certainty, breaks.why, needs.certainty) == (HAPPENS, Reason(Why.METHOD_BREAKS), NOT_KNOWN)
 
 
-def test_a_weight_is_harmless_only_where_the_balancer_has_rehearsed_it_and_nothing_breaks():
+def test_weight_change_is_harmless_only_after_clean_dry_run():
     assert only("weight 2", "weight 0")[0] == HARMLESS
     assert only("weight 2", "weight 0", services=())[0] == NOT_KNOWN
     assert foreseen("weight 2", "weight 0", steps=[Step(Do.CHANGE_QUORUM, SERVICE, "lost", "no clients")]) == []
     assert only("weight 2", "weight 0", file=FILE.replace("wrr", "mh"))[0] == NOT_KNOWN
-    assert "route to the clients" in only("weight 0", "weight 2", file=FILE.replace("weight 2", "weight 0"))[1]
+    assert "route its replies to clients" in only("weight 0", "weight 2", file=FILE.replace("weight 2", "weight 0"))[1]
 
 
-def test_a_server_that_leaves_by_harmless_settings_is_noticed_also_without_a_connection():
-    told = foreseen("weight 2", "weight 3", steps=[Step(Do.DELETE_SERVER, "10.0.0.6:80")])
-    assert (told[0].certainty, told[0].subjects) == (HAPPENS, ("10.0.0.6:80",))
+def test_server_removal_by_harmless_settings_has_impact():
+    impact = foreseen("weight 2", "weight 3", steps=[Step(Do.DELETE_SERVER, "10.0.0.6:80")])
+    assert (impact[0].certainty, impact[0].subjects) == (HAPPENS, ("10.0.0.6:80",))
 
 
-def test_a_sorry_server_needs_what_the_lb_kind_of_its_service_asks_for():
+def test_sorry_server_gets_requirements_of_service_lb_kind():
     own = FILE.replace("{ weight", "{ lvs_method NAT\n weight").replace("protocol", "sorry_server 10.0.0.9 80\n protocol")
-    assert "without ARP" in only("lb_kind NAT", "lb_kind DR", file=own)[1]
+    assert "without answering ARP" in only("lb_kind NAT", "lb_kind DR", file=own)[1]
 
 
-def test_a_service_that_goes_is_noticed_also_without_a_connection():
-    assert [told.certainty for told in foreseen("10.0.0.1 80", "10.0.0.1 81")] == [HAPPENS, NOT_KNOWN]
+def test_service_removal_has_impact_without_connections():
+    assert [impact.certainty for impact in foreseen("10.0.0.1 80", "10.0.0.1 81")] == [HAPPENS, NOT_KNOWN]
 
 
 # -- checks --------------------------------------------------------------------------------------------------------------
@@ -210,36 +212,36 @@ def changed(old, new):
 
 
 @pytest.mark.parametrize(
-    ("result", "certainty", "says"),
+    ("result", "certainty", "expected"),
     [
         (Result(), HARMLESS, "passed"),
         (Result(Failure.STATUS, "500"), HAPPENS, "500"),
-        (Result(Failure.LOCAL, "no address", local=True), NOT_KNOWN, "cannot be asked"),
-        (None, NOT_KNOWN, "no result"),
+        (Result(Failure.LOCAL, "no address", local=True), NOT_KNOWN, "cannot run before the reload"),
+        (None, NOT_KNOWN, "did not finish"),
     ],
 )
-def test_the_answer_of_a_changed_check_is_shown(result, certainty, says):
+def test_trial_result_of_changed_check_is_reported(result, certainty, expected):
     edited = changed("path /", "path /health")
     first, second = checks.answered(edited, {checks.to_ask(edited)[0]: result})
     assert (first.certainty, first.subjects) == (certainty, (f"{SERVICE} 10.0.0.5:80 HTTP_GET",))
-    assert says in str(first.why)
+    assert expected in str(first.why)
     assert (second.certainty, second.why.kind) == (NOT_KNOWN, Why.NOT_ASKED)
 
 
-def test_a_service_whose_servers_all_fail_is_named():
+def test_service_with_all_trials_failing_is_reported():
     edited = changed("path /", "path /health")
     *_, last = checks.answered(edited, dict.fromkeys(checks.to_ask(edited), Result(Failure.STATUS, "500")))
     assert (last.subjects, last.why.kind) == ((SERVICE,), Why.ALL_FAIL)
 
 
-def test_no_script_is_run_and_only_so_many_checks_are_asked():
+def test_trials_exclude_scripts_and_are_limited():
     scripted = changed("HTTP_GET { url { path / } }", "MISC_CHECK { misc_path /bin/true }")
     assert checks.to_ask(scripted) == ()
-    assert {told.why.kind for told in checks.answered(scripted, {})} == {Why.SCRIPT_NOT_RUN}
+    assert {impact.why.kind for impact in checks.answered(scripted, {})} == {Why.SCRIPT_NOT_RUN}
     servers = "".join(f"real_server 10.0.1.{number} 80 {{ TCP_CHECK {{ }} }}\n" for number in range(1, 200))
     assert len(checks.to_ask(changed("protocol TCP", f"protocol TCP\n{servers}"))) == checks.MAX_ASKED
 
 
-def test_checks_that_stay_are_not_asked_unless_their_certificates_change():
+def test_unchanged_checks_are_run_only_if_tls_files_change():
     secure = model(FILE.replace("HTTP_GET", "SSL_GET", 1))
     assert [len(checks.changed_checks(secure, secure, other_tls_files=other)) for other in (False, True)] == [0, 1]

@@ -1,9 +1,9 @@
-"""The time at which a counter has last grown."""
+"""Tests of tracking when a counter last increased."""
 
 from relevo.observe.counter_last_change import Growth
 
 
-def test_what_was_counted_before_the_first_look_has_no_time_and_a_count_that_stays_keeps_its_own() -> None:
+def test_time_is_recorded_only_when_counter_increases() -> None:
     growth, times = Growth(), []
     for now, count in enumerate((8, 8, 9, 9, 0, 1)):
         growth.see(count, now)

@@ -1,4 +1,4 @@
-"""A node that lets nobody in says so."""
+"""Tests of the problem that is raised when all clients are denied."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ def denying(version: str) -> Snapshot:
     return replace(well, balancer=replace(well.balancer, everybody_denied=(version,)))
 
 
-def test_it_is_critical() -> None:
+def test_denying_all_clients_is_critical() -> None:
     (problem,) = verdict(denying("IPv4")).problems
     assert (problem.level, problem.kind) == (Level.CRITICAL, Kind.EVERYBODY_DENIED)
-    assert str(problem) == "TCP 192.0.2.80:80 lets nobody in: every IPv4 client is denied"
+    assert str(problem) == "TCP 192.0.2.80:80 is blocking all clients: every IPv4 client is denied"
 
 
-def test_an_ip_version_without_services_is_no_problem() -> None:
+def test_denying_ip_version_without_services_is_ok() -> None:
     assert verdict(denying("IPv6")).level is Level.OK

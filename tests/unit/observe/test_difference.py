@@ -1,4 +1,4 @@
-"""``differences``: nothing between files of one meaning, the field otherwise, and never a secret."""
+"""Tests of ``differences``: equivalent files do not differ, changed fields are named, and secrets are masked."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def shown(former: str, latter: str) -> list[str]:
     return [str(difference) for difference in differences(*(compile_text(text, "f").configuration for text in (former, latter)))]
 
 
-def test_comments_order_and_spelling_do_not_count():
+def test_comments_order_and_aliases_are_ignored():
     other = FILE.replace("lb_algo rr", "lvs_sched rr # round robin").replace("router_id A", 'router_id "A"\n\n')
     blocks = other.partition("vrrp_instance")
     assert shown(FILE, other) == shown(FILE, blocks[1] + blocks[2] + blocks[0]) == []
@@ -68,7 +68,7 @@ def test_comments_order_and_spelling_do_not_count():
         ]),
     ],
 )  # fmt: skip
-def test_a_difference_names_its_field(old, new, expected):
+def test_difference_names_changed_field(old, new, expected):
     assert old in FILE
     assert shown(FILE, FILE.replace(old, new)) == expected
 
@@ -82,19 +82,19 @@ def test_secrets_are_not_shown():
     assert lines[0] == "~ vrrp_instances V authentication password: *** → another ***"
 
 
-def test_what_a_value_hides_is_hidden_everywhere():
-    """``WithSecrets`` is for messages and tracebacks; the output for people and programs goes by the names of fields."""
+def test_all_secret_fields_are_listed_in_secrets():
+    """``WithSecrets`` covers messages and tracebacks; text and JSON output are masked by field name."""
     declared = [kind for kind in WithSecrets.__subclasses__() if kind.__module__.startswith("relevo.model.")]
     assert declared
     assert {name for kind in declared for name in kind.secrets} <= SECRETS
 
 
-def test_a_dumped_configuration_has_no_secrets():
+def test_dumped_configuration_masks_secrets():
     shown = str(without_secrets(compile_text(FILE, "f").configuration))
     assert "'password': '***'" in shown
     assert "secret'" not in shown
 
 
-def test_a_first_secret_is_not_another_one() -> None:
+def test_newly_set_secret_is_shown_as_plain_mask() -> None:
     hooked = Configuration(global_defs=GlobalDefs(mail=Mail(webhook="https://chat.example/secret")))
     assert [str(difference) for difference in differences(Configuration(), hooked)] == ['~ global_defs mail webhook: "" → ***']

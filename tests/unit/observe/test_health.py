@@ -1,4 +1,4 @@
-"""Whether all is well: each situation has its problem, and what is as configured or ordered has none."""
+"""Tests of node health: each failure raises its problem, and configured or overridden states raise none."""
 
 from __future__ import annotations
 
@@ -133,77 +133,85 @@ WELL = {
     "nothing is configured": node(director=DirectorSnapshot()),
     "a backup": node(service(server(1)), **router(state="BACKUP", master_address="192.0.2.2")),
     "a server is drained": node(service(server(1), server(2, order="drain", weight=0))),
-    "a server is out for maintenance, and fails meanwhile": node(service(server(1), server(2, order="maint", **DOWN))),
-    "a server of a source has not been checked yet": node(service(server(1, source="dns", checks=(AWAITED,)))),
-    "a tracker that shall be down is": node(
+    "a server fails during maintenance": node(service(server(1), server(2, order="maint", **DOWN))),
+    "a discovered server has not been checked yet": node(service(server(1, source="dns", checks=(AWAITED,)))),
+    "a reversed tracker is down": node(
         **router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=5, reverse=True, value=0),))
     ),
-    "a mail is on its way": node(mail=MailSnapshot(waiting=1)),
-    "adverts that came each second have ceased": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 6))),
+    "an email is being delivered": node(mail=MailSnapshot(waiting=1)),
+    "rejected adverts have stopped": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 6))),
     "an advert was dropped an hour ago": node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 3600))),
 }
 
 
 @pytest.mark.parametrize("what", WELL)
-def test_what_is_as_configured_is_no_problem(what: str) -> None:
+def test_expected_state_is_healthy(what: str) -> None:
     judged = verdict(WELL[what])
     assert (judged.level, judged.problems) == (Level.OK, ())
 
 
 PROBLEMS = {
-    "a process is silent": (
+    "a process is unresponsive": (
         node(workers=(WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False),)),
-        (Level.CRITICAL, Kind.PROCESS_SILENT, "process director does not answer"),
+        (Level.CRITICAL, Kind.PROCESS_SILENT, "process director is not responding"),
     ),
-    "the plane fails": (
+    "the data plane fails": (
         node(service(server(1)), balancer={"plane_error": "Permission denied"}),
-        (Level.CRITICAL, Kind.PLANE_FAILED, "data plane ebpf fails: nothing new is forwarded: Permission denied"),
+        (Level.CRITICAL, Kind.PLANE_FAILED, "data plane ebpf has failed; new connections are not forwarded: Permission denied"),
     ),
-    "a fault, and nobody else is master": (
+    "a fault, and no other node is master": (
         node(**router(state="FAULT", faults=("eth0 is down",))),
-        (Level.CRITICAL, Kind.INSTANCE_FAULT, "VI_1 is in FAULT: eth0 is down"),
+        (Level.CRITICAL, Kind.INSTANCE_FAULT, "VI_1 is in FAULT state: eth0 is down"),
     ),
     "a fault, and another node is master": (
         node(**router(state="FAULT", faults=("eth0 is down",), master_address="192.0.2.2")),
-        (Level.WARNING, Kind.INSTANCE_FAULT, "VI_1 is in FAULT: eth0 is down"),
+        (Level.WARNING, Kind.INSTANCE_FAULT, "VI_1 is in FAULT state: eth0 is down"),
     ),
     "two masters": (
         node(**router(dropped=DroppedSnapshot("192.0.2.2", "version", NOW - 1))),
-        (Level.CRITICAL, Kind.TWO_MASTERS, "VI_1 may have two masters: adverts of 192.0.2.2 are dropped: version"),
+        (
+            Level.CRITICAL,
+            Kind.TWO_MASTERS,
+            "VI_1 may have two masters (split brain): adverts from 192.0.2.2 are dropped: version",
+        ),
     ),
-    "two masters, of which the other sends rarely": (
+    "two masters, the other with a long advert interval": (
         node(**router(dropped=DroppedSnapshot("192.0.2.2", "interval", NOW - 29, pace_s=30.0))),
-        (Level.CRITICAL, Kind.TWO_MASTERS, "VI_1 may have two masters: adverts of 192.0.2.2 are dropped: interval"),
+        (
+            Level.CRITICAL,
+            Kind.TWO_MASTERS,
+            "VI_1 may have two masters (split brain): adverts from 192.0.2.2 are dropped: interval",
+        ),
     ),
-    "no server answers": (
+    "all servers are down": (
         node(service(server(1, **DOWN))),
         (
             Level.CRITICAL,
             Kind.SERVICE_DOWN,
-            "TCP 192.0.2.80:80 is down: 1 of 1 servers fail: 10.0.0.1:80 TCP_CHECK: connection refused",
+            "TCP 192.0.2.80:80 is down: 1 of 1 servers down: 10.0.0.1:80 TCP_CHECK: connection refused",
         ),
     ),
-    "the sorry server answers": (
+    "the sorry server is in use": (
         node(service(server(1, **DOWN), server(9, sorry=True), up=False, uses_sorry_server=True)),
         (
             Level.CRITICAL,
             Kind.SERVICE_ON_SORRY_SERVER,
-            "TCP 192.0.2.80:80 is answered by its sorry server: 1 of 1 servers fail: 10.0.0.1:80 TCP_CHECK: connection refused",
+            "TCP 192.0.2.80:80 is using its sorry server: 1 of 1 servers down: 10.0.0.1:80 TCP_CHECK: connection refused",
         ),
     ),
-    "an administrator took the last server out": (
+    "the last server is in maintenance": (
         node(service(server(1, order="maint"), up=False)),
-        (Level.CRITICAL, Kind.SERVICE_DOWN, "TCP 192.0.2.80:80 is down: 1 taken out by relevo server"),
+        (Level.CRITICAL, Kind.SERVICE_DOWN, "TCP 192.0.2.80:80 is down: 1 set to drain or maint"),
     ),
-    "half of the servers are out": (
+    "half of the servers are down": (
         node(service(server(1), server(2, **DOWN))),
         (
             Level.WARNING,
             Kind.SERVERS_DOWN,
-            "TCP 192.0.2.80:80 lacks servers: 1 of 2 servers fail: 10.0.0.2:80 TCP_CHECK: connection refused",
+            "TCP 192.0.2.80:80 is degraded: 1 of 2 servers down: 10.0.0.2:80 TCP_CHECK: connection refused",
         ),
     ),
-    "a shield has gone up": (
+    "the SYN challenge is active": (
         node(
             service(
                 server(1),
@@ -213,7 +221,7 @@ PROBLEMS = {
         (
             Level.WARNING,
             Kind.UNDER_ATTACK,
-            "TCP 192.0.2.80:80 is under attack, and its shield is up: 250000 SYNs a second of unknown clients",
+            "TCP 192.0.2.80:80 is under a SYN flood; the SYN challenge is active: 250000 SYNs per second from unverified clients",
         ),
     ),
     "sources are above their limits": (
@@ -221,47 +229,52 @@ PROBLEMS = {
         (
             Level.WARNING,
             Kind.SOURCES_LIMITED,
-            "TCP 192.0.2.80:80 refuses sources above their limits: 198.51.100.7 9 times",
+            "TCP 192.0.2.80:80 is rejecting clients that exceed their connection limits: 198.51.100.7 (9 rejected)",
         ),
     ),
-    "mails are stuck": (
+    "emails are stuck": (
         node(mail=STUCK),
-        (Level.WARNING, Kind.ALERTS_STUCK, "mails do not leave: 3 waiting: connection refused"),
+        (Level.WARNING, Kind.ALERTS_STUCK, "mails cannot be delivered: 3 queued: connection refused"),
     ),
-    "a reload was refused": (
+    "a reload was rejected": (
         node(reload_error="line 3: …"),
         (
             Level.WARNING,
             Kind.RELOAD_REFUSED,
-            "/etc/keepalived/keepalived.conf was refused at the last reload: the former one counts: line 3: …",
+            "/etc/keepalived/keepalived.conf was rejected at the last reload; the previous configuration is still "
+            "active: line 3: …",
         ),
     ),
-    "a source is silent": (
+    "a discovery source does not respond": (
         node(sources=(SourceSnapshot(service="s", source="dns web", servers=1, changed_at=NOW, problem="no answer"),)),
-        (Level.WARNING, Kind.SOURCE_UNUSABLE, "dns web of s gives no usable answer: no answer"),
+        (Level.WARNING, Kind.SOURCE_UNUSABLE, "dns web of s returned no usable server list: no answer"),
     ),
     "synchronisation fails": (
         node(balancer={"sync": SyncState(problem="eth0: no such device")}),
-        (Level.WARNING, Kind.SYNC_FAILS, "synchronisation fails: a takeover would lose connections: eth0: no such device"),
+        (
+            Level.WARNING,
+            Kind.SYNC_FAILS,
+            "synchronisation is failing; connections would be lost on failover: eth0: no such device",
+        ),
     ),
-    "the routing daemon is away": (
+    "the routing daemon is unreachable": (
         node(bgp=BgpSnapshot(daemon="BIRD", error="connection refused")),
-        (Level.CRITICAL, Kind.ROUTES_FAIL, "BIRD cannot be told what to announce: connection refused"),
+        (Level.CRITICAL, Kind.ROUTES_FAIL, "BIRD is not accepting route updates: connection refused"),
     ),
-    "the backup is silent": (
+    "the backup is unreachable": (
         node(balancer={"silent_directors": (SilentDirectorSnapshot(address="192.0.2.2", name="node-2", since_at=NOW - 9),)}),
         (
             Level.WARNING,
             Kind.DIRECTOR_SILENT,
-            "director node-2 is silent: if this node fails, it may not take over",
+            "director node-2 is unreachable and may not take over if this node fails",
         ),
     ),
-    "the backup takes no adverts": (
+    "the backup receives no adverts": (
         node(director=DirectorSnapshot(instances=(instance(),), missing_peers=(MISSING,))),
         (
             Level.WARNING,
             Kind.BACKUP_UNREACHABLE,
-            "director 192.0.2.2 takes no adverts: if this node fails, it may not take over: no VRRP there",
+            "director 192.0.2.2 is not receiving adverts and may not take over if this node fails: no VRRP there",
         ),
     ),
     "connections of the master are missing": (
@@ -269,15 +282,16 @@ PROBLEMS = {
         (
             Level.WARNING,
             Kind.SYNC_INCOMPLETE,
-            "synchronisation is not complete: a takeover now would lose connections: connections of 192.0.2.2 are missing here",
+            "synchronisation is incomplete; connections would be lost on failover now: connections from 192.0.2.2 have "
+            "not been received",
         ),
     ),
-    "another director is master of the same instance, and nobody hears adverts": (
+    "a peer is also master, and adverts are blocked": (
         node(balancer={"directors": (PEER, replace(PEER, name="node-2", masters=("VI_1",)))}),
         (
             Level.CRITICAL,
             Kind.TWO_MASTERS,
-            "VI_1 may have two masters: node-2 is master too: adverts do not pass between them",
+            "VI_1 may have two masters (split brain): node-2 is also master, and adverts are not getting through",
         ),
     ),
     "the file is empty": (
@@ -285,29 +299,29 @@ PROBLEMS = {
         (
             Level.WARNING,
             Kind.NOTHING_CONFIGURED,
-            "/etc/keepalived/keepalived.conf has no virtual router, server or route: this node does nothing",
+            "/etc/keepalived/keepalived.conf defines no VRRP instance, virtual server or BGP route; this node is idle",
         ),
     ),
-    "the certificate of a server has ended": (
+    "a server certificate has expired": (
         node(service(server(1, checks=(TLS,)))),
         (
             Level.CRITICAL,
             Kind.CERTIFICATE_ENDS,
-            "certificate shop.example.com must be replaced: it ended on 2027-01-15 07:59 UTC; shown by 10.0.0.1:80",
+            "certificate shop.example.com must be replaced: expired on 2027-01-15 07:59 UTC; presented by 10.0.0.1:80",
         ),
     ),
     "a script with a weight fails": (
         node(**router(trackers=(TrackerSnapshot(kind="script", name="chk", weight=-5, value=0, contribution=-5),))),
-        (Level.WARNING, Kind.TRACKER_FAILS, "VI_1 has a tracker that fails: vrrp_script chk fails"),
+        (Level.WARNING, Kind.TRACKER_FAILS, "VI_1 has a failed tracker: vrrp_script chk failed"),
     ),
-    "directors differ": (
+    "nodes have different services": (
         node(balancer={"directors": (PEER, replace(PEER, name="node-2", services="b"))}),
-        (Level.WARNING, Kind.DIRECTORS_DIFFER, "director node-2 has other services than this node"),
+        (Level.WARNING, Kind.DIRECTORS_DIFFER, "director node-2 has different virtual servers from this node"),
     ),
 }
-# No state shows the other kinds: somebody holds them.
+# The remaining kinds cannot be derived from the snapshot; components raise them.
 PROBLEMS |= {
-    f"held: {kind}": (
+    f"raised: {kind}": (
         node(conditions=(Condition.of(Level.WARNING, kind, "it", "no room"),)),
         (Level.WARNING, kind, f"it {kind.sentence}: no room"),
     )
@@ -317,7 +331,7 @@ PROBLEMS |= {
 
 
 @pytest.mark.parametrize("what", PROBLEMS)
-def test_what_is_wrong_has_a_name_a_level_and_a_reason(what: str) -> None:
+def test_problem_has_kind_level_and_reason(what: str) -> None:
     snapshot, expected = PROBLEMS[what]
     judged = verdict(snapshot)
     assert [(problem.level, problem.kind, str(problem)) for problem in judged.problems] == [expected]
@@ -327,19 +341,19 @@ def test_what_is_wrong_has_a_name_a_level_and_a_reason(what: str) -> None:
 @pytest.mark.parametrize(
     "snapshot", [node(service(server(1, **DOWN), name="FWM 7", mark=7)), *(snapshot for snapshot, _ in PROBLEMS.values())]
 )
-def test_the_command_that_a_problem_recommends_can_be_typed_as_it_is(snapshot: Snapshot) -> None:
+def test_suggested_explain_command_is_valid(snapshot: Snapshot) -> None:
     for problem in verdict(snapshot).problems:
         if problem.ask.startswith("relevo explain"):
             subject = explain.make_context("explain", shlex.split(problem.ask)[2:]).params["subject"]
             assert select(snapshot, subject) is not None
 
 
-def test_servers_that_were_never_asked_have_no_reason() -> None:
+def test_unchecked_servers_have_no_failure_detail() -> None:
     (problem,) = verdict(node(service(*(server(number, up=False, in_plane=False) for number in (1, 2))))).problems
-    assert str(problem) == "TCP 192.0.2.80:80 is down: 2 of 2 servers fail"
+    assert str(problem) == "TCP 192.0.2.80:80 is down: 2 of 2 servers down"
 
 
-def test_what_clients_feel_comes_first_and_the_latest_before_the_older() -> None:
+def test_problems_are_sorted_by_severity_then_newest() -> None:
     down = [service(server(1, **DOWN), port=port, since_at=NOW - port) for port in (80, 81)]
     judged = verdict(node(*down, mail=STUCK))
     assert [problem.subject for problem in judged.problems] == ["TCP 192.0.2.80:80", "TCP 192.0.2.80:81", "mails"]
@@ -353,11 +367,11 @@ def test_what_clients_feel_comes_first_and_the_latest_before_the_older() -> None
         node(**router(state="BACKUP", why=Reason(Why.STARTED))),
     ],
 )
-def test_what_has_had_no_time_to_fail_is_not_called_well(snapshot: Snapshot) -> None:
+def test_starting_node_is_not_healthy(snapshot: Snapshot) -> None:
     assert [(problem.level, problem.kind) for problem in verdict(snapshot).problems] == [(Level.WARNING, Kind.STARTING)]
 
 
-def test_a_server_before_its_first_check_is_no_warning_at_each_reload_and_is_counted_as_not_known() -> None:
+def test_unchecked_server_is_counted_but_is_not_a_warning() -> None:
     judged = verdict(node(service(server(1), server(2, checks=(AWAITED, AWAITED)))))
     assert (judged.level, verdict_lines(judged, NOW)) == (
         Level.OK,
@@ -365,5 +379,5 @@ def test_a_server_before_its_first_check_is_no_warning_at_each_reload_and_is_cou
     )
 
 
-def test_an_instance_that_has_stopped_is_not_starting() -> None:
+def test_stopped_instance_is_not_starting() -> None:
     assert not verdict(node(**router(state="INIT", why=Reason(Why.STOPPED)))).problems

@@ -5,7 +5,7 @@ def numbers(events):
     return [event.number for event in events]
 
 
-def test_events_come_in_their_order_whatever_they_are_about():
+def test_events_of_all_kinds_are_returned_in_order():
     history = History()
     for number in range(1, 7):
         history.add(float(number), EventKind.SERVER if number % 2 else EventKind.INSTANCE, "VI_1", "UP")
@@ -14,7 +14,7 @@ def test_events_come_in_their_order_whatever_they_are_about():
     assert numbers(history.after(6, 3)) == numbers(History().latest(9)) == []
 
 
-def test_a_rack_that_fails_pushes_out_no_transition():
+def test_mass_server_failure_does_not_evict_other_events():
     history = History()
     history.add(0.0, EventKind.INSTANCE, "VI_1", "MASTER")
     for number in range(MAX_SERVER_EVENTS + 5):

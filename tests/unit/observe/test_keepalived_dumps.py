@@ -1,4 +1,4 @@
-"""keepalived's files of state, as its probes and exporters read them. ``tests/interop`` holds them against a real one's."""
+"""Tests of the keepalived-format dump files. ``tests/interop`` compares them with those of a real keepalived."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def snapshot(state: str, script: int = 1) -> Snapshot:
     return node(director=DirectorSnapshot(instances=(ours, instance(name="removed just now")), groups=(group,)))
 
 
-def test_the_data_of_a_backup() -> None:
+def test_data_dump_of_backup() -> None:
     since = instance().since_at
     assert keepalived_dumps.data(CONFIGURATION, snapshot("BACKUP")) == (
         f"""\
@@ -124,7 +124,7 @@ def test_the_data_of_a_backup() -> None:
     ("state", "name", "number", "master_priority"),
     [("BACKUP", "BACKUP", 1, 200), ("MASTER", "MASTER", 2, 0), ("HANDING_OVER", "MASTER", 2, 0), ("FAULT", "FAULT", 3, 0)],
 )
-def test_whoever_has_the_addresses_is_master(state: str, name: str, number: int, master_priority: int) -> None:
+def test_node_holding_vips_is_dumped_as_master(state: str, name: str, number: int, master_priority: int) -> None:
     ((data, _),) = (entry.values() for entry in json.loads(keepalived_dumps.as_json(CONFIGURATION, snapshot(state))))
     assert (data["state"], data["master_priority"], data["base_priority"], data["effective_priority"]) == (
         number,
@@ -137,7 +137,7 @@ def test_whoever_has_the_addresses_is_master(state: str, name: str, number: int,
     assert f"   State = {name}\n" in keepalived_dumps.data(CONFIGURATION, snapshot(state))
 
 
-def test_each_counter_is_at_its_place() -> None:
+def test_statistics_counters_are_in_keepalived_order() -> None:
     text = keepalived_dumps.statistics(snapshot("MASTER")).partition("VRRP Instance: removed")[0]
     assert [int(word) for word in text.split() if word.isdigit()] == [1, 2, 3, 4, 11, 12, 13, 14, 5, 15, 0, 16, 6, 7]
     counters = json.loads(keepalived_dumps.as_json(CONFIGURATION, snapshot("MASTER")))[0]["stats"]

@@ -1,4 +1,4 @@
-"""Every face accepts what any other printed."""
+"""Tests of name matching: a name from any output is accepted by every command."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ SILENT = SilentDirectorSnapshot(address="192.0.2.2", since_at=NOW)
 
 @pytest.mark.parametrize("subject", ["[192.0.2.80]:tcp:80", "TCP 192.0.2.80:80", "tcp 192.0.2.80:80", "192.0.2.80:80"])
 @pytest.mark.parametrize("name", ["[192.0.2.80]:tcp:80", "TCP 192.0.2.80:80"])
-def test_all_spellings_of_a_service_are_the_same(subject: str, name: str) -> None:
+def test_all_service_name_formats_match(subject: str, name: str) -> None:
     assert is_same(subject, name)
     other = name.replace("tcp", "udp").replace("TCP", "UDP")
-    assert is_same(subject, other) is (subject == "192.0.2.80:80")  # which names no protocol
+    assert is_same(subject, other) is (subject == "192.0.2.80:80")  # this form has no protocol
     assert not is_same(subject, name.replace("192.0.2.80", "192.0.2.8"))
 
 
-def test_marks_and_ipv6_have_spellings_too() -> None:
+def test_mark_and_ipv6_name_formats_match() -> None:
     assert is_same("mark 5", "FWM 5")
     assert is_same("fwmark 5", "mark 5")
     assert is_same("[2001:db8::1]:tcp:80", "TCP [2001:db8::1]:80")
@@ -52,12 +52,12 @@ def test_marks_and_ipv6_have_spellings_too() -> None:
         ("VRRP_Group(VG_1)", "VG_1"),
     ],
 )
-def test_what_a_log_puts_around_a_name_is_no_part_of_it(subject: str, name: str) -> None:
+def test_log_decoration_around_name_is_ignored(subject: str, name: str) -> None:
     assert is_same(subject, name)
     assert not is_same(subject, name + "0")
 
 
-def test_a_server_of_one_service_is_not_that_of_another() -> None:
+def test_server_of_service_selects_only_that_service() -> None:
     shown = node(service(server(1), server(2)), service(server(1), port=443, name="[192.0.2.80]:tcp:443"))
     subject = "[10.0.0.1]:tcp:80 of VS [192.0.2.80]:tcp:443"
     selected = select(shown, subject)
@@ -66,13 +66,13 @@ def test_a_server_of_one_service_is_not_that_of_another() -> None:
     assert [name for name, _ in explain(shown, subject)] == ["10.0.0.1:80 of TCP 192.0.2.80:443"]
 
 
-def test_a_part_is_found_and_a_misprint_has_a_suggestion() -> None:
+def test_substring_matches_and_typo_gets_suggestion() -> None:
     assert is_part("2.80", "[192.0.2.80]:tcp:80")
     assert not is_part("udp 192.0.2.80", "[192.0.2.80]:tcp:80")
     assert similar("VI_2", ["VI_1", "TCP 192.0.2.80:80"]) == ["VI_1"]
 
 
-def test_only_what_is_named_is_selected() -> None:
+def test_only_named_objects_are_selected() -> None:
     shown = node(service(server(1), server(2)), service(server(3), port=443, name="[192.0.2.80]:tcp:443"))
     selected = select(shown, "[192.0.2.80]:tcp:443")
     assert selected is not None
@@ -87,8 +87,8 @@ def test_only_what_is_named_is_selected() -> None:
     assert select(shown, "nonsense") is None
 
 
-def test_the_health_of_one_thing_is_its_own() -> None:
-    """Whatever else is wrong with the node, a virtual server is well if its servers are, and the plane that leads to them."""
+def test_selection_health_ignores_unrelated_problems() -> None:
+    """The health of a virtual server depends only on its servers and the data plane, not on other problems of the node."""
     shown = node(
         service(server(1)),
         balancer={"plane_error": "gone", "silent_directors": (SILENT,), "certificates": (ENDED,)},
@@ -107,7 +107,7 @@ def kinds(selected):
     return sorted(problem.kind for problem in verdict(selected).problems)
 
 
-def test_what_is_held_goes_with_its_subject_and_a_subject_is_a_name() -> None:
+def test_raised_problem_is_selected_with_its_subject() -> None:
     held = [
         Condition.of(Level.WARNING, Kind.NOTIFY_FAILED, "10.0.0.1:80 of TCP 192.0.2.80:80", "status 1"),
         Condition.of(Level.CRITICAL, Kind.TWO_MASTERS, "VI_1", "heard"),
@@ -121,7 +121,7 @@ def test_what_is_held_goes_with_its_subject_and_a_subject_is_a_name() -> None:
     assert select(shown, "VI_2") is None
 
 
-def test_a_check_that_cannot_run_is_a_problem_of_what_it_guards() -> None:
+def test_check_not_run_is_selected_with_its_target() -> None:
     held = tuple(Condition.of(Level.WARNING, Kind.CHECK_NOT_RUN, name, "gone") for name in ("vrrp_script chk", "MISC_CHECK /chk"))
     tracker, check = (
         TrackerSnapshot(kind="script", name="chk", weight=0),
@@ -132,13 +132,13 @@ def test_a_check_that_cannot_run_is_a_problem_of_what_it_guards() -> None:
     assert [select(shown, name).conditions for name in ("VI_1", "10.0.0.1", "10.0.0.2")] == [held[:1], held[1:], ()]
 
 
-def test_that_nothing_has_a_name_is_not_known_while_a_worker_is_silent() -> None:
+def test_unknown_name_reports_unresponsive_worker() -> None:
     silent = WorkerSnapshot(role="director", pid=2, restarts=0, since_at=NOW, answered=False)
     assert kinds(select(node(director=DirectorSnapshot(), workers=(silent,)), "VI_1")) == ["process_silent"]
 
 
 @pytest.mark.parametrize("subject", ["lb2", "192.0.2.2", "lb2 (192.0.2.2)", "director lb2"])
-def test_a_director_is_known_by_each_of_its_names_and_has_its_own_problem_alone(subject: str) -> None:
+def test_peer_is_selected_by_any_name_with_only_its_problem(subject: str) -> None:
     silent = SilentDirectorSnapshot(address="192.0.2.2", name="lb2", since_at=NOW - 60)
     workers = (WorkerSnapshot(role="balancer", pid=2, restarts=0, since_at=NOW),)
     shown = node(service(server(1)), balancer={"silent_directors": (silent,)}, workers=workers)
@@ -148,7 +148,7 @@ def test_a_director_is_known_by_each_of_its_names_and_has_its_own_problem_alone(
     assert [(name, str(said)) for name, (said,) in explain(shown, subject)] == [("director lb2", "SILENT for 1 min 0 s.")]
 
 
-def test_a_route_goes_with_its_speaker_and_a_service_with_its_sources() -> None:
+def test_route_includes_routing_daemon_and_service_includes_sources() -> None:
     virtual = replace(service(server(1)), name="[192.0.2.80]:tcp:80")
     route = BgpRouteSnapshot(prefix="198.51.100.1/32", announced=True, reason="", detail="", since_at=NOW, neighbours=())
     sources = tuple(

@@ -1,4 +1,4 @@
-"""Times as people write them."""
+"""Tests of parsing ``--since`` and ``--until``."""
 
 from datetime import datetime
 from zoneinfo import ZoneInfo
@@ -31,26 +31,26 @@ def meant(since, until, now="2027-01-10 09:00"):
         ("1800000000", "15 09:00:00", "15 09:00:00"),
     ],
 )
-def test_a_word_means_all_of_its_day_minute_or_second(word, first, last):
+def test_value_covers_its_whole_day_minute_or_second(word, first, last):
     assert meant(word, word) == [f"{first}+01", f"{last}+01"]
 
 
-def test_a_period_that_is_not_over_ends_today():
+def test_unfinished_period_ends_today():
     assert meant("3:00", "3:30", now="2027-01-10 03:15") == ["10 03:00:00+01", "10 03:30:59+01"]
 
 
-def test_the_hour_that_the_clock_shows_twice_is_meant_both_times():
+def test_ambiguous_dst_time_covers_both_occurrences():
     assert meant("2:30", "2:30", now="2027-10-31 09:00") == ["31 02:30:00+02", "31 02:30:59+01"]
 
 
 @pytest.mark.parametrize(
     "word", ["lunch", "25:00", "2027-02-30", "2 moons", "12", " ", "0000-01-01", "3:12+99", "1h" * 5000 + "!"]
 )
-def test_what_is_no_time_is_refused_with_examples(word):
-    with pytest.raises(ValueError, match="is no time: write 3:12"):
+def test_invalid_time_is_rejected_with_examples(word):
+    with pytest.raises(ValueError, match=r"invalid time '.*': expected a value such as 3:12"):
         period(word, "", 1.8e9)
 
 
-def test_an_end_before_the_beginning_is_refused():
-    with pytest.raises(ValueError, match="'yesterday' is before 'today'"):
+def test_end_before_start_is_rejected():
+    with pytest.raises(ValueError, match="the end 'yesterday' is before the start 'today'"):
         meant("today", "yesterday")

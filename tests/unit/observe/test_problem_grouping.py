@@ -1,4 +1,4 @@
-"""A dead host that five hundred services share is one problem, and hides no other from any face."""
+"""Tests of problem grouping: a failed host shared by 500 services is one problem, and hides no other problem."""
 
 import re
 
@@ -14,15 +14,15 @@ SCRIPT = Condition.of(Level.WARNING, Kind.NOTIFY_FAILED, "VI_1", "status 1", sin
 SHARED = [service(server(1), server(2, port=port, **DOWN), port=port) for port in range(1000, 1500)]
 
 
-def test_services_that_lack_the_same_host_are_one_problem_and_one_that_lacks_another_is_its_own():
+def test_services_are_grouped_by_failed_host():
     other, shared = sorted(verdict(node(*SHARED, service(server(1), server(3, **DOWN)))).problems, key=lambda p: len(p.others))
     assert str(shared) == (
-        "TCP 192.0.2.80:1000 lacks servers (500 in all): the servers at 10.0.0.2 fail: TCP_CHECK: connection refused"
+        "TCP 192.0.2.80:1000 is degraded (500 affected in total): the servers at 10.0.0.2 are down: TCP_CHECK: connection refused"
     )
     assert (shared.subjects[-1], other.subjects) == ("TCP 192.0.2.80:1499", ("TCP 192.0.2.80:80",))
 
 
-def test_the_metric_has_every_kind_and_the_same_series_whatever_comes_later():
+def test_problem_metric_has_every_kind_and_stable_series():
     def series(snapshot):
         return re.findall(
             r'^relevo_problem\{.*kind="(\w+)",subject="(.*)"', exposition(snapshot, keepalived=False).decode(), re.M
@@ -34,10 +34,10 @@ def test_the_metric_has_every_kind_and_the_same_series_whatever_comes_later():
     assert sorted(series(node(*SHARED, mail=STUCK, conditions=(SCRIPT,)))) == sorted(before)
 
 
-def test_a_thousand_causes_of_one_kind_leave_room_for_the_other_kinds():
+def test_many_problems_of_one_kind_do_not_hide_other_kinds():
     down = [service(server(1, address=f"10.1.{port >> 8}.{port & 255}", **DOWN), port=port) for port in range(1000)]
     judged = verdict(node(*down, mail=STUCK, conditions=(SCRIPT,)))
     assert [problem.kind for problem in foremost(judged.problems, 4)] == ["service_down"] * 2 + ["notify_failed", "alerts_stuck"]
     lines = verdict_lines(judged, NOW, MAX_PROBLEMS)
-    assert any("mails do not leave" in line for line in lines)
+    assert any("mails cannot be delivered" in line for line in lines)
     assert lines[-1] == "and 992 more: relevo status --problems"

@@ -1,4 +1,4 @@
-"""The counters of an hour."""
+"""Tests of the one-hour counter history."""
 
 import msgspec
 
@@ -7,7 +7,7 @@ from relevo.observe.snapshot import WorkerSnapshot
 from tests.unit.web.fake_client import NOW, snapshot
 
 
-def test_each_virtual_server_has_its_own_and_a_balancer_that_is_silent_erases_none():
+def test_series_per_service_survive_unresponsive_balancer():
     rates, shown = Rates(), snapshot(services=2)
     counted = [msgspec.structs.replace(service, connections=10 * n) for n, service in enumerate(shown.balancer.services, 1)]
     shown = msgspec.structs.replace(shown, balancer=msgspec.structs.replace(shown.balancer, services=tuple(counted)))
@@ -20,7 +20,7 @@ def test_each_virtual_server_has_its_own_and_a_balancer_that_is_silent_erases_no
     assert connections == {ALL: [30], "TCP 192.0.2.0:80": [10], "TCP 192.0.2.1:80": [20]}
 
 
-def test_bytes_of_servers_that_are_gone_stay_counted():
+def test_bytes_of_removed_servers_stay_counted():
     rates, shown = Rates(), snapshot()
     (service,) = shown.balancer.services
     service = msgspec.structs.replace(service, bytes_in=500, bytes_out=900, servers=())
@@ -29,7 +29,7 @@ def test_bytes_of_servers_that_are_gone_stay_counted():
     assert (sample.bytes_in, sample.bytes_out) == (500, 900)
 
 
-def test_only_the_first_virtual_servers_have_counters_of_their_own(monkeypatch):
+def test_number_of_service_series_is_limited(monkeypatch):
     monkeypatch.setattr("relevo.observe.rates.MAX_SERVICES", 1)
     rates = Rates()
     rates.add(snapshot(services=2))

@@ -1,4 +1,4 @@
-"""How soon a configuration reacts, and the sums that say why."""
+"""Tests of reaction times and their formulas."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def instance(*lines: str) -> str:
 
 
 @pytest.mark.parametrize(("version", "skew_s", "unit"), [(2, 0.5, 1), (3, 1.0, 2)])
-def test_the_skew_time_of_version_2_does_not_grow_with_the_interval(version: int, skew_s: float, unit: int) -> None:
+def test_skew_time_scales_with_interval_only_in_version_3(version: int, skew_s: float, unit: int) -> None:
     skew = f"skew time (256 - 128) * {unit} / 256"
     assert reactions(instance(f"version {version}"))[:2] == [(6 + skew_s, f"3 * advert_int 2 + {skew}"), (skew_s, skew)]
 
@@ -29,11 +29,11 @@ def test_the_skew_time_of_version_2_does_not_grow_with_the_interval(version: int
         (["preempt_delay 7", "nopreempt", "garp_master_delay 0"], []),
     ],
 )
-def test_delays_count_only_where_something_follows_them(lines: list[str], delays: list[tuple[float, str]]) -> None:
+def test_delays_are_listed_only_if_they_apply(lines: list[str], delays: list[tuple[float, str]]) -> None:
     assert reactions(instance(*lines))[2:] == delays
 
 
-def test_of_a_service_the_slowest_check_counts_for_each_reaction() -> None:
+def test_service_reaction_times_use_slowest_check() -> None:
     check = "real_server 10.0.0.%d 80 {\nTCP_CHECK {\nconnect_timeout %d\nretry %d\ndelay_before_retry 2\n}\n}\n"
     service = "virtual_server 192.0.2.80 80 {\nprotocol TCP\ndelay_loop 10\n%s}\n"
     assert reactions(service % (check % (1, 30, 0) + check % (2, 1, 3))) == [
