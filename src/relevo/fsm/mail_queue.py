@@ -4,7 +4,7 @@
 
           queued               temporary failure, or a batch was sent
     IDLE ───────▶ SENDING ───────────────────────────────────────────────▶ WAITING
-      ▲           │  ▲ └▶ next alert                                         │
+      ▲           │  ▲ └▶ next alert                                        │
       └───────────┘  └──────────────────────── timer ────────────────────────┘
        queue empty
 

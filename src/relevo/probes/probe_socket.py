@@ -2,10 +2,10 @@
 
 The exchange is the protocol, such as HTTP, and has no socket. The engine calls ``Conversation.on`` for each epoll event:
 
-    epoll      socket                                                exchange
-    ─────      ────────────                                         ────────
+    epoll      socket                                               exchange
+    ─────      ──────                                               ────────
                open: socket, bind, connect
-    writable   PROXY header, if enabled; TLS handshake, if needed    opened     ─▶  bytes to send
+    writable   PROXY header, if enabled; TLS handshake, if needed   opened     ─▶  bytes to send
     readable   receive, decrypt                                     received   ─▶  bytes to send, the next exchange, or a result
     readable   the server has closed the stream                     closed     ─▶  a result
 """

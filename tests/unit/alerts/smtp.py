@@ -1,4 +1,4 @@
-"""Mail servers for tests: aiosmtpd's, in the test's own loop, and ones that follow a script of the test's."""
+"""Mail servers for tests: aiosmtpd in the test's own event loop, and scripted servers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ADDRESS = "127.0.0.1"
 
 
 class Inbox:
-    """Accepts mails; ``refuse`` has the answers to the next ones, by subject or for any mail."""
+    """Accepts emails. ``answers``, ``by_subject``, ``at_rcpt`` and ``at_mail`` hold the error replies to send instead."""
 
     def __init__(self) -> None:
         self.subjects: list[str] = []
@@ -65,7 +65,7 @@ class Inbox:
 
 @contextlib.asynccontextmanager
 async def mail_server(inbox: Inbox, port: int = 0, **options: object) -> AsyncIterator[Endpoint]:
-    """aiosmtpd with ``inbox`` behind it."""
+    """Run aiosmtpd with ``inbox`` as its handler."""
     loop = asyncio.get_running_loop()
     server = await loop.create_server(
         lambda: SMTP(inbox, hostname="mail.test", loop=loop, **options),  # type: ignore[arg-type]
@@ -83,7 +83,7 @@ async def mail_server(inbox: Inbox, port: int = 0, **options: object) -> AsyncIt
 async def scripted_server(
     serve: Callable[[asyncio.StreamReader, asyncio.StreamWriter], object],
 ) -> AsyncIterator[Endpoint]:
-    """A server that does what ``serve`` does with every connection."""
+    """Run a server that handles every connection with ``serve``."""
     tasks = set()
 
     async def run(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -113,7 +113,7 @@ def server_tls(certificate: str, key: str) -> ssl.SSLContext:
 
 
 class Log(Heard):
-    """What the outbox says."""
+    """The reports of an outbox."""
 
     @property
     def text(self) -> str:
@@ -121,7 +121,7 @@ class Log(Heard):
 
 
 def outbox(folder: Path, server: Endpoint | None, **mail: object) -> tuple[MailOutbox, Log]:
-    """An outbox to ``server`` with a patience of seconds."""
+    """Return an outbox for ``server`` with short timeouts, and its log."""
     log = Log()
 
     async def password() -> str:
@@ -134,7 +134,7 @@ def outbox(folder: Path, server: Endpoint | None, **mail: object) -> tuple[MailO
 
 
 def queue(box: Outbox, alert: Alert, at: float | None = None) -> None:
-    """Queue an alert, by default one of now."""
+    """Queue an alert, by default with the current time."""
     box.send([(alert, time.time() if at is None else at)])
 
 

@@ -1,4 +1,4 @@
-"""Which mails and scripts follow which event."""
+"""The emails, scripts and FIFO lines that each event causes."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Box:
 
     def __init__(self) -> None:
         self.sent: list[Alert] = []
-        self.posted: list[Alert] = []  # for the webhook alone
+        self.posted: list[Alert] = []  # for the webhook only
         self.configured: list[tuple[Mail, str]] = []
 
     def configure(self, mail: Mail, router_id: str) -> None:
@@ -65,7 +65,7 @@ class Runner:
 
 
 class Pipes:
-    """Replaces the pipes for events."""
+    """Replaces the notify FIFOs."""
 
     repeats_states = True
 
@@ -126,7 +126,7 @@ class Office:
         self.dispatcher.configure(configuration(**globals_))
 
     def alerts(self) -> tuple[list[str], list[str]]:
-        """Subjects and scripts since the last time."""
+        """Return the subjects and scripts since the last call."""
         found = [alert.subject for alert in self.box.sent], self.runner.ran
         self.box.sent, self.runner.ran = [], []
         return found
@@ -146,7 +146,7 @@ def office() -> Office:
         ("STOP", "Stopping"),
     ],
 )
-def test_a_transition_mails_and_runs_its_own_script_and_then_the_one_for_any(office: Office, state: str, subject: str) -> None:
+def test_transition_sends_email_and_runs_state_script_then_generic_script(office: Office, state: str, subject: str) -> None:
     office.dispatcher.hear(InstanceChanged("VI_1", state, 150, because("because")))
     expected = [f"i-{state.lower()}", f"i-any INSTANCE VI_1 {state} 150"]
     assert office.alerts() == ([f"VRRP Instance VI_1 - {subject}"], expected)
@@ -154,12 +154,12 @@ def test_a_transition_mails_and_runs_its_own_script_and_then_the_one_for_any(off
     assert office.alerts() == ([f"VRRP Group VG_1 - {subject}"], [f"g-{state.lower()}", f"g-any GROUP VG_1 {state} 0"])
 
 
-def test_the_reason_is_in_the_mail(office: Office) -> None:
+def test_email_contains_reason(office: Office) -> None:
     office.dispatcher.hear(InstanceChanged("VI_1", "FAULT", 150, because("eth0 is down")))
     assert office.box.sent[0].body.endswith("Reason: eth0 is down")
 
 
-def test_a_repeated_state_is_not_alerted_again(office: Office) -> None:
+def test_repeated_state_is_not_alerted_again(office: Office) -> None:
     office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, because("")))
     office.alerts()
     office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, because("worker restarted")))
@@ -169,7 +169,7 @@ def test_a_repeated_state_is_not_alerted_again(office: Office) -> None:
     assert office.alerts() == ([], [])
 
 
-def test_every_transition_is_alerted_also_through_fault(office: Office) -> None:
+def test_every_transition_is_alerted_including_fault(office: Office) -> None:
     states = ["BACKUP", "FAULT", "BACKUP", "MASTER", "FAULT", "MASTER", "BACKUP", "STOP"]
     for state in states:
         office.dispatcher.hear(InstanceChanged("VI_1", state, 100, because("")))
@@ -179,7 +179,7 @@ def test_every_transition_is_alerted_also_through_fault(office: Office) -> None:
     ]
 
 
-def test_no_email_faults_omits_only_the_mail_of_the_fault() -> None:
+def test_no_email_faults_suppresses_only_the_fault_email() -> None:
     office = Office(no_email_faults=True)
     for state in ("BACKUP", "FAULT", "BACKUP"):
         office.dispatcher.hear(InstanceChanged("VI_1", state, 100, because("")))
@@ -190,7 +190,7 @@ def test_no_email_faults_omits_only_the_mail_of_the_fault() -> None:
     assert "g-fault" in ran
 
 
-def test_objects_without_smtp_alert_send_no_mail_and_unknown_ones_are_ignored(office: Office) -> None:
+def test_no_email_without_smtp_alert_or_for_unknown_objects(office: Office) -> None:
     office.dispatcher.hear(InstanceChanged("QUIET", "MASTER", 100, because("")))
     office.dispatcher.hear(InstanceChanged("UNKNOWN", "MASTER", 100, because("")))
     office.dispatcher.hear(GroupChanged("SILENT", "MASTER"))
@@ -203,7 +203,7 @@ def test_objects_without_smtp_alert_send_no_mail_and_unknown_ones_are_ignored(of
     assert office.alerts() == ([], [])
 
 
-def test_the_webhook_gets_what_is_not_mailed_too(office: Office) -> None:
+def test_webhook_receives_alerts_that_are_not_emailed(office: Office) -> None:
     office.dispatcher.hear(InstanceChanged("QUIET", "MASTER", 100, because("")))
     office.dispatcher.hear(ServerChanged(SERVICE, B, False, True, "TCP_CHECK", because("timeout")))
     assert office.alerts()[0] == []
@@ -213,7 +213,7 @@ def test_the_webhook_gets_what_is_not_mailed_too(office: Office) -> None:
     ]
 
 
-def test_a_server_that_leaves_or_returns_is_mailed_and_runs_its_script(office: Office) -> None:
+def test_server_transition_sends_email_and_runs_script(office: Office) -> None:
     office.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "HTTP_GET", because("connection refused")))
     assert office.box.sent[0].body == "=> HTTP GET failed on service <=\n\nReason: connection refused"
     assert office.alerts() == ([f"Realserver {A} of virtual server {SERVICE} - DOWN"], ["down"])
@@ -221,12 +221,12 @@ def test_a_server_that_leaves_or_returns_is_mailed_and_runs_its_script(office: O
     assert office.alerts() == ([f"Realserver {A} of virtual server {SERVICE} - UP"], ["up own"])
 
 
-def test_a_server_that_wants_no_mail_still_runs_its_script(office: Office) -> None:
+def test_server_without_smtp_alert_still_runs_script(office: Office) -> None:
     office.dispatcher.hear(ServerChanged(SERVICE, B, False, True, "TCP_CHECK", because("")))
     assert office.alerts() == ([], ["down"])
 
 
-def test_a_check_without_a_transition_is_mailed_unless_no_checker_emails_is_set(office: Office) -> None:
+def test_check_change_without_transition_is_emailed_unless_no_checker_emails(office: Office) -> None:
     office.dispatcher.hear(ServerChanged(SERVICE, A, False, False, "TCP_CHECK", because("")))
     assert office.alerts() == ([f"Realserver {A} of virtual server {SERVICE} - DOWN"], [])
     strict = Office(no_checker_emails=True)
@@ -236,7 +236,7 @@ def test_a_check_without_a_transition_is_mailed_unless_no_checker_emails_is_set(
     assert strict.alerts() == ([f"Realserver {A} of virtual server {SERVICE} - DOWN"], ["down"])
 
 
-def test_a_quorum_gained_or_lost_is_mailed_and_runs_its_script(office: Office) -> None:
+def test_quorum_change_sends_email_and_runs_script(office: Office) -> None:
     office.dispatcher.hear(QuorumChanged(SERVICE, True, 3))
     office.dispatcher.hear(QuorumChanged(SERVICE, False, 0))
     bodies = [alert.body for alert in office.box.sent]
@@ -244,35 +244,35 @@ def test_a_quorum_gained_or_lost_is_mailed_and_runs_its_script(office: Office) -
     assert office.alerts() == ([f"Virtualserver {SERVICE} - UP", f"Virtualserver {SERVICE} - DOWN"], ["quorum-up", "quorum-down"])
 
 
-def test_a_shutdown_alerts_every_server_of_an_omega_service_and_then_the_service(office: Office) -> None:
+def test_shutdown_with_omega_alerts_servers_then_service(office: Office) -> None:
     office.dispatcher.hear(QuorumChanged(SERVICE, False, 0))
     office.alerts()
     office.dispatcher.shutdown({SERVICE: (A, B)})
     assert [alert.body for alert in office.box.sent] == [
-        "=> shutdown failed on service <=\n\nReason: the director is stopping",
+        "=> shutdown failed on service <=\n\nReason: the daemon is stopping",
         "=> Shutting down <=",
     ]
     subjects = [f"Realserver {A} of virtual server {SERVICE} - DOWN", f"Virtualserver {SERVICE} - DOWN"]
     assert office.alerts() == (subjects, ["down", "down", "quorum-down"])
 
 
-def test_a_quorum_that_a_restarted_balancer_finds_again_is_no_news(office: Office) -> None:
-    """A server is: the new balancer takes it for up until it fails, and does not say so."""
+def test_quorum_repeated_by_restarted_balancer_is_not_alerted(office: Office) -> None:
+    """A server failure is alerted again: the new balancer assumes that the server is up, without reporting it."""
     for _ in range(2):
         office.dispatcher.hear(QuorumChanged(SERVICE, True, 3))
         office.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", because("timeout")))
     assert office.alerts()[1] == ["quorum-up", "down", "down"]
 
 
-def test_the_quorum_of_a_service_that_was_gone_is_news(office: Office) -> None:
+def test_quorum_of_readded_service_is_alerted(office: Office) -> None:
     office.dispatcher.hear(QuorumChanged(SERVICE, True, 3))
-    for services in ((), (), configuration().virtual_servers):  # the last events of a removed one come after the first reload
+    for services in ((), (), configuration().virtual_servers):  # a removed service's last events follow the first reload
         office.dispatcher.configure(msgspec.structs.replace(configuration(), virtual_servers=services))
     office.dispatcher.hear(QuorumChanged(SERVICE, True, 3))
     assert office.alerts()[1] == ["quorum-up", "quorum-up"]
 
 
-def test_a_reload_keeps_the_last_states_and_uses_the_new_scripts(office: Office) -> None:
+def test_reload_keeps_states_and_uses_new_scripts(office: Office) -> None:
     office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, because("")))
     office.alerts()
     new = configuration()
@@ -285,10 +285,10 @@ def test_a_reload_keeps_the_last_states_and_uses_the_new_scripts(office: Office)
     assert office.runner.configured[-1].router_id == "R"
 
 
-# -- pipes, and what is no transition -----------------------------------------------------------------------------------
+# -- FIFOs and other events --------- -----------------------------------------------------------------------------------
 
 
-def test_every_event_is_a_line_of_the_pipe(office: Office) -> None:
+def test_every_event_writes_a_fifo_line(office: Office) -> None:
     office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, because("")))
     office.dispatcher.hear(GroupChanged("VG_1", "MASTER"))
     office.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", because("refused")))
@@ -307,7 +307,7 @@ def test_every_event_is_a_line_of_the_pipe(office: Office) -> None:
     ]
 
 
-def test_a_reload_may_repeat_the_states(office: Office) -> None:
+def test_reload_can_repeat_states_to_fifo(office: Office) -> None:
     office.dispatcher.hear(InstanceChanged("VI_1", "MASTER", 150, because("")))
     office.dispatcher.hear(GroupChanged("VG_1", "MASTER"))
     office.dispatcher.hear(InstanceNoticed("VI_1", "MASTER_PRIORITY", 120))
@@ -316,7 +316,7 @@ def test_a_reload_may_repeat_the_states(office: Office) -> None:
     assert office.pipes.lines == ["INSTANCE VI_1 MASTER 120", "GROUP VG_1 MASTER 0"]
 
 
-def test_an_advert_of_lower_priority_runs_its_script() -> None:
+def test_lower_priority_advert_runs_its_script() -> None:
     office = Office()
     changed = configuration()
     notify = msgspec.structs.replace(changed.vrrp_instances[0].notify, lower_priority=Script(("lower",)))
@@ -327,18 +327,18 @@ def test_an_advert_of_lower_priority_runs_its_script() -> None:
     assert office.pipes.lines == [f"INSTANCE {instance.name} MASTER_RX_LOWER_PRI 150"]
 
 
-@pytest.mark.parametrize(("told", "state", "script"), [(False, "FAULT", "i-fault"), (True, "DELETED", "gone")])
-def test_an_instance_that_a_reload_removes_is_in_fault_or_deleted(told: bool, state: str, script: str) -> None:
+@pytest.mark.parametrize(("notify_deleted", "state", "script"), [(False, "FAULT", "i-fault"), (True, "DELETED", "gone")])
+def test_removed_instance_is_reported_as_fault_or_deleted(notify_deleted: bool, state: str, script: str) -> None:
     office = Office()
     changed = configuration()
     notify = msgspec.structs.replace(changed.vrrp_instances[0].notify, deleted=Script(("gone",)))
-    instance = msgspec.structs.replace(changed.vrrp_instances[0], notify=notify, notify_deleted=told)
+    instance = msgspec.structs.replace(changed.vrrp_instances[0], notify=notify, notify_deleted=notify_deleted)
     office.dispatcher.configure(msgspec.structs.replace(changed, vrrp_instances=(instance,)))
     office.dispatcher.configure(msgspec.structs.replace(changed, vrrp_instances=()))
     office.dispatcher.hear(InstanceChanged(instance.name, "DELETED", 150, because("stopped")))
     subjects, ran = office.alerts()
     assert ran == [script, f"i-any INSTANCE {instance.name} {state} 150"]
-    assert subjects == [f"VRRP Instance {instance.name} - {'Deleted' if told else 'Entering FAULT state'}"]
+    assert subjects == [f"VRRP Instance {instance.name} - {'Deleted' if notify_deleted else 'Entering FAULT state'}"]
 
 
 def test_every_change_is_recorded_once(office: Office) -> None:
@@ -348,18 +348,18 @@ def test_every_change_is_recorded_once(office: Office) -> None:
         office.dispatcher.hear(QuorumChanged(SERVICE, False, 0))
     office.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "TCP_CHECK", in_words("timeout")))
     office.dispatcher.hear(ServerChanged(SERVICE, B, True, False, "PING_CHECK", None))
-    office.dispatcher.hear(InstanceContested("VI_1", "02:00:00:00:00:01 uses 192.0.2.1 too"))
+    office.dispatcher.hear(InstanceContested("VI_1", "host 02:00:00:00:00:01 also uses VIP 192.0.2.1"))
     assert [(kind, name, state, str(reason), server) for kind, name, state, reason, server in office.events] == [
         ("instance", "VI_1", "MASTER", "no more adverts", ""),
         ("group", "VG_1", "MASTER", "", ""),
-        ("service", SERVICE, "DOWN", "weight 0 of quorum 2", ""),
+        ("service", SERVICE, "DOWN", "total weight 0, quorum 2", ""),
         ("server", SERVICE, "DOWN", "TCP_CHECK: timeout", A),
         ("server", SERVICE, "check up", "PING_CHECK", B),
-        ("instance", "VI_1", "CONTESTED", "02:00:00:00:00:01 uses 192.0.2.1 too", ""),
+        ("instance", "VI_1", "CONTESTED", "host 02:00:00:00:00:01 also uses VIP 192.0.2.1", ""),
     ]
 
 
-def test_the_mail_about_maintenance_says_so_and_a_machine_that_is_switched_off_then_sends_no_second(office: Office) -> None:
+def test_maintenance_alert_names_the_override_and_later_check_failure_sends_none(office: Office) -> None:
     office.dispatcher.hear(ServerChanged(SERVICE, A, False, True, "relevo server", in_words("maint by anna: disk swap")))
     office.dispatcher.hear(ServerChanged(SERVICE, A, False, False, "TCP_CHECK", in_words("timeout"), in_maintenance=True))
     assert [alert.body for alert in (*office.box.sent, *office.box.posted)] == [

@@ -1,4 +1,4 @@
-"""Pipes for events: real FIFOs, with and without a reader."""
+"""Notify FIFOs, with and without a reader."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OWN = {"script_user": "root"} if os.geteuid() == 0 else {}
 
 
 class Office:
-    """Pipes, and what they logged."""
+    """The FIFOs, and the lines that they logged."""
 
     def __init__(self) -> None:
         self.lines = Heard()
@@ -44,7 +44,7 @@ def run(work: Callable[[Office], Coroutine[Any, Any, None]]) -> list[str]:
 
 
 def read(path: Path) -> str:
-    """What is in the pipe now."""
+    """Return the current content of the FIFO."""
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     try:
         return os.read(descriptor, 1 << 20).decode()
@@ -60,7 +60,7 @@ async def wait_for(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.01)
 
 
-def test_each_pipe_gets_its_events_in_order_and_is_gone_afterwards(tmp_path: Path) -> None:
+def test_each_fifo_gets_its_events_in_order_and_is_removed_on_close(tmp_path: Path) -> None:
     pipes = {name: tmp_path / name for name in ("everything", "vrrp", "services")}
 
     async def work(office: Office) -> None:
@@ -77,7 +77,7 @@ def test_each_pipe_gets_its_events_in_order_and_is_gone_afterwards(tmp_path: Pat
     assert not any(path.exists() for path in pipes.values())
 
 
-def test_no_line_is_lost_while_the_reader_is_slow(tmp_path: Path) -> None:
+def test_slow_reader_loses_no_lines(tmp_path: Path) -> None:
     path = tmp_path / "pipe"
     count = 5000  # more than a pipe holds
     found: list[str] = []
@@ -97,9 +97,7 @@ def test_no_line_is_lost_while_the_reader_is_slow(tmp_path: Path) -> None:
     assert found == [f'INSTANCE "V{number:04}" BACKUP 100' for number in range(count)]
 
 
-def test_lines_that_nobody_reads_are_dropped_at_a_limit_and_that_is_said_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unread_lines_are_dropped_at_the_limit_and_reported_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fifo, "MAX_WAITING", 10)
     path = tmp_path / "pipe"
 
@@ -110,12 +108,12 @@ def test_lines_that_nobody_reads_are_dropped_at_a_limit_and_that_is_said_once(
         read(path)
 
     begun, ended, lost = run(work)
-    assert begun == f"{path} gets no events to its reader: nobody reads it: further lines are dropped"
-    assert ended.startswith("no longer: ")
+    assert begun == f"{path} is not delivering events to its reader: no process is reading the FIFO; further lines are dropped"
+    assert ended.startswith("Problem cleared: ")
     assert lost.endswith("lines were dropped")
 
 
-def test_a_reload_that_changes_the_reader_keeps_the_pipe_and_the_lines(tmp_path: Path) -> None:
+def test_reload_with_changed_settings_keeps_fifo_and_lines(tmp_path: Path) -> None:
     path = tmp_path / "pipe"
     node: list[int] = []
     count = 3000  # more than a pipe holds
@@ -134,13 +132,13 @@ def test_a_reload_that_changes_the_reader_keeps_the_pipe_and_the_lines(tmp_path:
                 await asyncio.sleep(0.01)
         assert [int(line.split()[-1]) for line in text.splitlines()] == list(range(count + 1))
         await wait_for(lambda: not office.fifos._tasks)
-        assert path.stat().st_ino == node[0], "the pipe that was left must not take the file along"
+        assert path.stat().st_ino == node[0], "closing the replaced FIFO must not remove the file"
 
     run(work)
     assert not path.exists()
 
 
-def test_after_a_reload_with_another_reader_the_former_one_gets_no_line(tmp_path: Path) -> None:
+def test_replaced_reader_gets_no_lines_after_reload(tmp_path: Path) -> None:
     path, count = tmp_path / "pipe", 200
 
     def reader(name: str) -> Script:
@@ -154,19 +152,19 @@ def test_after_a_reload_with_another_reader_the_former_one_gets_no_line(tmp_path
         return heard.read_text().splitlines() if heard.exists() else []
 
     async def work(office: Office) -> None:
-        office.configure(vrrp=NotifyFifo(path=str(path), script=reader("former")))
+        office.configure(vrrp=NotifyFifo(path=str(path), script=reader("old")))
         office.fifos.vrrp("INSTANCE", "V", "MASTER", 0)
-        await wait_for(lambda: bool(lines("former")))
-        office.configure(vrrp=NotifyFifo(path=str(path), script=reader("latter")))
+        await wait_for(lambda: bool(lines("old")))
+        office.configure(vrrp=NotifyFifo(path=str(path), script=reader("new")))
         for number in range(1, count):
             office.fifos.vrrp("INSTANCE", "V", "MASTER", number)
-        await wait_for(lambda: len(lines("latter")) == count - 1)
-        assert len(lines("former")) == 1
+        await wait_for(lambda: len(lines("new")) == count - 1)
+        assert len(lines("old")) == 1
 
     assert run(work) == []
 
 
-def test_a_reload_that_keeps_a_pipe_loses_nothing_and_one_that_removes_it_closes_it(tmp_path: Path) -> None:
+def test_reload_keeps_unchanged_fifo_and_closes_removed_one(tmp_path: Path) -> None:
     path, other = tmp_path / "pipe", tmp_path / "other"
 
     async def work(office: Office) -> None:
@@ -181,13 +179,13 @@ def test_a_reload_that_keeps_a_pipe_loses_nothing_and_one_that_removes_it_closes
     assert run(work) == []
 
 
-def test_a_pipe_that_a_reload_has_just_removed_is_gone_after_the_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fifo_removed_by_reload_is_deleted_at_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fifo, "END_S", 0.1)
     path = tmp_path / "pipe"
 
     async def work(office: Office) -> None:
         office.configure(vrrp=NotifyFifo(path=str(path)))
-        for number in range(3000):  # more than a pipe holds, and nobody reads it
+        for number in range(3000):  # more than a pipe holds, and there is no reader
             office.fifos.vrrp("INSTANCE", "a rather long name of an instance", "MASTER", number)
         office.configure()
 
@@ -195,7 +193,7 @@ def test_a_pipe_that_a_reload_has_just_removed_is_gone_after_the_stop(tmp_path: 
     assert not path.exists()
 
 
-def test_a_script_reads_the_pipe_from_the_first_line_to_the_last(tmp_path: Path) -> None:
+def test_reader_script_receives_all_lines(tmp_path: Path) -> None:
     path, copy, script = tmp_path / "pipe", tmp_path / "copy", tmp_path / "reader"
     script.write_text(f'#!/bin/sh\necho "$1" > {copy}\nexec cat "$2" >> {copy}\n')
     script.chmod(0o755)
@@ -210,7 +208,7 @@ def test_a_script_reads_the_pipe_from_the_first_line_to_the_last(tmp_path: Path)
     assert copy.read_text() == 'word\nINSTANCE "A" BACKUP 1\nINSTANCE "A" STOP 1\n'
 
 
-def test_a_reader_that_ends_is_started_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reader_script_is_restarted_after_exit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fifo, "RESTART_S", 0.01)
     path, copy, script = tmp_path / "pipe", tmp_path / "copy", tmp_path / "reader"
     script.write_text(f'#!/bin/sh\nread line < "$1"\necho "$line" >> {copy}\n')
@@ -222,10 +220,10 @@ def test_a_reader_that_ends_is_started_again(tmp_path: Path, monkeypatch: pytest
             office.fifos.vrrp("INSTANCE", f"V{number}", "BACKUP", 1)
             await wait_for(lambda number=number: copy.exists() and f"V{number}" in copy.read_text())  # type: ignore[misc]
 
-    assert f"reader of {path} ended with status 0: starting it again" in run(work)
+    assert f"Reader script of {path} exited with status 0; restarting it" in run(work)
 
 
-def test_what_is_no_pipe_is_left_alone(tmp_path: Path) -> None:
+def test_path_that_is_not_a_fifo_is_not_written(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_text("precious")
     link = tmp_path / "link"
@@ -237,12 +235,12 @@ def test_what_is_no_pipe_is_left_alone(tmp_path: Path) -> None:
 
     lines = run(work)
     assert len(lines) == 2
-    assert f"{path} gets no events to its reader: cannot use the pipe: {path} is not a pipe" in lines
+    assert f"{path} is not delivering events to its reader: cannot open the FIFO: {path} is not a FIFO" in lines
     assert path.read_text() == "precious"
 
 
-def test_a_pipe_that_cannot_get_its_owner_is_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In a container without CAP_CHOWN, each reload would keep another one open."""
+def test_fifo_is_closed_if_chown_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In a container without CAP_CHOWN, each reload would otherwise leak a descriptor."""
 
     def refuse(*_: object) -> None:
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
@@ -253,7 +251,7 @@ def test_a_pipe_that_cannot_get_its_owner_is_closed(tmp_path: Path, monkeypatch:
         assert len(os.listdir("/proc/self/fd")) == open_before
 
     monkeypatch.setattr(os, "fchown", refuse)
-    assert run(work) == [f"{tmp_path}/pipe gets no events to its reader: cannot use the pipe: Operation not permitted"]
+    assert run(work) == [f"{tmp_path}/pipe is not delivering events to its reader: cannot open the FIFO: Operation not permitted"]
 
     async def without_a_user(office: Office) -> None:
         office.configure(vrrp=NotifyFifo(path=str(tmp_path / "other")))
@@ -261,9 +259,9 @@ def test_a_pipe_that_cannot_get_its_owner_is_closed(tmp_path: Path, monkeypatch:
     assert run(without_a_user) == []
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="not root: pipes keep this user")
+@pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner of a FIFO requires root")
 @pytest.mark.parametrize(("user", "owner"), [("", "nobody"), ("daemon", "daemon")])
-def test_a_pipe_belongs_to_the_user_of_its_line_or_else_of_scripts(tmp_path: Path, user: str, owner: str) -> None:
+def test_fifo_is_owned_by_its_user_or_the_script_user(tmp_path: Path, user: str, owner: str) -> None:
     async def work(office: Office) -> None:
         fifos = NotifyFifos(vrrp=NotifyFifo(path=str(tmp_path / "pipe"), user=user))
         office.fifos.configure(GlobalDefs(fifos=fifos, script_user="nobody"))

@@ -1,4 +1,4 @@
-"""The log: whoever reads it can stop, vanish and come back; no line forges another, and what is lost is counted."""
+"""The log: its reader can stall, exit and restart; lines cannot be forged, and dropped lines are counted."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def syslog(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Syslog:
 
 @pytest.fixture
 def pipe(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[int, int]]:
-    """Standard error of the journal: a pipe of one page."""
+    """Replace the journal's standard error with a pipe of one page."""
     ours, theirs = os.pipe()
     fcntl.fcntl(theirs, fcntl.F_SETPIPE_SZ, 4096)
     monkeypatch.setattr(journal, "STDERR", theirs)
@@ -85,7 +85,7 @@ def test_syslog_gets_facility_severity_time_and_process(syslog: Syslog, facility
 
 
 @pytest.mark.usefixtures("in_background")
-def test_lines_wait_for_a_syslog_that_restarts_or_comes_later(syslog: Syslog) -> None:
+def test_lines_are_queued_until_syslog_starts_or_restarts(syslog: Syslog) -> None:
     log = Journal(console=False)
     assert not log.write("before there was one")
     syslog.start()
@@ -103,7 +103,7 @@ def test_without_syslog_lines_go_to_standard_error(syslog: Syslog, pipe: tuple[i
     assert re.fullmatch(rb"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3} Relevo: error: alone\n", os.read(pipe[0], 4096))
 
 
-def test_the_journal_is_known_by_its_stream_and_not_by_an_inherited_variable(
+def test_systemd_journal_is_detected_by_stream_not_by_inherited_variable(
     syslog: Syslog, pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     syslog.start()
@@ -117,7 +117,7 @@ def test_the_journal_is_known_by_its_stream_and_not_by_an_inherited_variable(
     assert os.read(pipe[0], 4096) == b"<5>Relevo: to the journal\n"
 
 
-def test_in_place_of_keepalived_lines_have_its_tags_also_under_systemd(
+def test_keepalived_tags_are_used_also_under_systemd(
     syslog: Syslog, pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     syslog.start()
@@ -131,7 +131,7 @@ def test_in_place_of_keepalived_lines_have_its_tags_also_under_systemd(
     assert tags == ["Keepalived_vrrp", "Keepalived_healthcheckers", "Keepalived", "Keepalived", "Keepalived_vrrp_blue_a"]
 
 
-def test_an_echo_has_each_line_once_and_takes_none_from_syslog(
+def test_echo_writes_each_line_once_to_stderr_and_syslog(
     syslog: Syslog, pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = Journal(console=False, echo=True)
@@ -147,35 +147,41 @@ def test_an_echo_has_each_line_once_and_takes_none_from_syslog(
     assert (syslog.texts(), select.select([pipe[0]], [], [], 0)[0]) == (["both", "under systemd"], [])
 
 
-def test_a_full_pipe_stops_nobody_and_what_is_lost_is_counted(pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_pipe_does_not_block_and_dropped_lines_are_counted(pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "MAX_WAITING", 3)
     log = Journal(console=True)
     assert log.write("first" + "." * 3000)
     assert not any(log.write(f"line {number}" + "." * 2000) for number in range(8))
     read = b""
-    while b"lost" not in read:
+    while b"dropped" not in read:
         read += os.read(pipe[0], 4096)
         log.flush()
     texts = re.findall(rb"Relevo: (?:warning: )?([^.\n]*)", read)
-    assert texts == [b"first", b"line 0", b"line 1", b"line 2", b"5 log lines are lost: nobody took them"]
+    assert texts == [
+        b"first",
+        b"line 0",
+        b"line 1",
+        b"line 2",
+        b"5 log lines were dropped: the log destination was not accepting them",
+    ]
 
 
-def test_nothing_waits_for_a_reader_that_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lines_are_not_queued_for_a_closed_reader(monkeypatch: pytest.MonkeyPatch) -> None:
     ours, theirs = os.pipe()
     monkeypatch.setattr(journal, "STDERR", theirs)
     os.close(ours)
-    assert Journal(console=True).write("nobody")
+    assert Journal(console=True).write("unread")
     os.close(theirs)
 
 
-def test_no_text_forges_a_line(pipe: tuple[int, int]) -> None:
+def test_control_characters_cannot_forge_a_line(pipe: tuple[int, int]) -> None:
     Journal(console=True).write("one\n2026-01-01 Relevo: forged\x1b[2J")
     line = os.read(pipe[0], 4096)
     assert line.count(b"\n") == 1
     assert rb"one\x0a2026-01-01 Relevo: forged\x1b[2J" in line
 
 
-def test_a_syslog_that_listens_for_streams_gets_lines_that_end_with_nul(syslog: Syslog, tmp_path: Path) -> None:
+def test_stream_syslog_gets_nul_terminated_lines(syslog: Syslog, tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "log"))
         listener.listen()
@@ -186,7 +192,7 @@ def test_a_syslog_that_listens_for_streams_gets_lines_that_end_with_nul(syslog: 
             assert re.fullmatch(rb"<30>[^\0]*: one\0<30>[^\0]*: two\0", stream.recv(1000))
 
 
-def test_a_file_gets_every_line_also_after_it_was_rotated(syslog: Syslog, tmp_path: Path) -> None:
+def test_log_file_is_reopened_after_rotation(syslog: Syslog, tmp_path: Path) -> None:
     file = tmp_path / "relevo.log"
     log = Journal(console=False, file=str(file))
     log.write("one")
@@ -197,7 +203,7 @@ def test_a_file_gets_every_line_also_after_it_was_rotated(syslog: Syslog, tmp_pa
 
 
 @pytest.mark.parametrize("link", [os.symlink, os.link])
-def test_a_link_in_place_of_the_file_is_not_written_to(syslog: Syslog, tmp_path: Path, link: Callable[..., None]) -> None:
+def test_log_file_that_is_a_link_is_not_written(syslog: Syslog, tmp_path: Path, link: Callable[..., None]) -> None:
     (tmp_path / "other").touch()
     link(tmp_path / "other", tmp_path / "relevo.log")
     log = Journal(console=False, file=str(tmp_path / "relevo.log"))

@@ -1,4 +1,4 @@
-"""Notify scripts: those of a subject in order, bounded in time, with the arguments as they are, and never through a shell."""
+"""Notify scripts: run in order per subject, with a timeout, with unchanged arguments, and never through a shell."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def script(folder: Path, name: str, body: str) -> Script:
 
 
 def run(*jobs: tuple[Script | None, tuple[str, ...]], limit_s: float = 5.0, **globals_: object) -> tuple[Notifier, list[str]]:
-    """Run scripts to their end; return the notifier and what it logged."""
+    """Run scripts to completion; return the notifier and its log lines."""
     lines = Heard()
 
     async def work() -> Notifier:
@@ -40,11 +40,11 @@ def run(*jobs: tuple[Script | None, tuple[str, ...]], limit_s: float = 5.0, **gl
         await notifier.flush(limit_s)
         return notifier
 
-    return asyncio.run(work()), [line.removeprefix("VI_1 has a script that failed: ") for line in lines]
+    return asyncio.run(work()), [line.removeprefix("VI_1 has a failed notify script: ") for line in lines]
 
 
 def alive(pid: int) -> bool:
-    """Whether a process is there and no zombie."""
+    """Whether a process exists and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] not in "ZX"
     except OSError:
@@ -58,7 +58,7 @@ def wait_until(check: Callable[[], bool], limit_s: float = 5.0) -> bool:
     return check()
 
 
-def test_scripts_of_a_subject_run_one_after_the_other_in_the_order_of_the_events(tmp_path: Path) -> None:
+def test_scripts_of_one_subject_run_sequentially_in_event_order(tmp_path: Path) -> None:
     log = tmp_path / "log"
     slow = script(tmp_path, "slow", f"sleep 0.15; echo slow $1 >> {log}")
     fast = script(tmp_path, "fast", f"echo fast $1 >> {log}")
@@ -67,8 +67,8 @@ def test_scripts_of_a_subject_run_one_after_the_other_in_the_order_of_the_events
     assert (notifier.failed, lines) == (0, [])
 
 
-def test_scripts_of_different_subjects_do_not_wait_for_each_other(tmp_path: Path) -> None:
-    """Each waits until all of them run."""
+def test_scripts_of_different_subjects_run_concurrently(tmp_path: Path) -> None:
+    """Each script waits until all of them are running."""
     meet = script(
         tmp_path,
         "meet",
@@ -86,28 +86,28 @@ def test_scripts_of_different_subjects_do_not_wait_for_each_other(tmp_path: Path
     assert asyncio.run(work()) == 0
 
 
-def test_without_a_script_nothing_happens() -> None:
+def test_missing_script_is_ignored() -> None:
     notifier, lines = run((None, ("a",)))
     assert (notifier.failed, lines) == (0, [])
 
 
-def test_arguments_follow_the_script_s_own_unchanged(tmp_path: Path) -> None:
+def test_arguments_are_appended_unchanged(tmp_path: Path) -> None:
     out = tmp_path / "out"
     own = script(tmp_path, "own", f"printf '%s\\n' \"$@\" > {out}")
     hostile = ("$(touch pwned)", "; touch pwned", "`touch pwned`", "a b", "", "*", "'\"\\", "| cat", "é\n2", "--help", "&&")
-    run((Script((*own.argv, "first", "with blank")), hostile))
-    assert out.read_text() == "".join(f"{a}\n" for a in ("first", "with blank", *hostile))
+    run((Script((*own.argv, "first", "with space")), hostile))
+    assert out.read_text() == "".join(f"{a}\n" for a in ("first", "with space", *hostile))
     assert not list(tmp_path.glob("**/pwned"))
     assert not Path("pwned").exists()
 
 
-def test_a_path_with_shell_characters_is_a_path(tmp_path: Path) -> None:
+def test_shell_characters_in_path_are_not_interpreted(tmp_path: Path) -> None:
     out = tmp_path / "out"
     run((script(tmp_path, "odd; name $(x) &", f"echo ran > {out}"), ()))
     assert out.read_text() == "ran\n"
 
 
-def test_a_script_reads_nothing_and_its_output_goes_nowhere(tmp_path: Path) -> None:
+def test_script_has_empty_stdin_and_output_is_discarded(tmp_path: Path) -> None:
     out = tmp_path / "out"
     noisy = script(tmp_path, "noisy", f"cat > {out}; yes | head -c 300000; yes | head -c 300000 >&2; echo done >> {out}")
     notifier, _ = run((noisy, ()))
@@ -115,7 +115,7 @@ def test_a_script_reads_nothing_and_its_output_goes_nowhere(tmp_path: Path) -> N
     assert notifier.failed == 0
 
 
-def test_the_log_says_why_a_script_failed(tmp_path: Path) -> None:
+def test_log_gives_reason_for_script_failure(tmp_path: Path) -> None:
     failing = script(tmp_path, "failing", "exit 3")
     dying = script(tmp_path, "dying", "kill -KILL $$")
     not_executable = script(tmp_path, "plain", "exit 0")
@@ -128,7 +128,7 @@ def test_the_log_says_why_a_script_failed(tmp_path: Path) -> None:
     notifier, lines = run(*((s, ()) for s in (failing, dying, not_executable, no_program, missing, null, good)))
     assert lines == [
         f"script {tmp_path}/failing: exited with status 3",
-        f"script {tmp_path}/dying: ended by signal 9",
+        f"script {tmp_path}/dying: killed by signal 9",
         f"script {tmp_path}/plain: not run: Permission denied",
         f"script {tmp_path}/no-program: not run: Exec format error",
         f"script {tmp_path}/missing: not run: No such file or directory",
@@ -137,27 +137,27 @@ def test_the_log_says_why_a_script_failed(tmp_path: Path) -> None:
     assert notifier.failed == 6
 
 
-def test_a_script_that_runs_too_long_is_ended_with_its_children_and_the_next_one_runs(tmp_path: Path) -> None:
+def test_timed_out_script_is_killed_with_children_and_next_one_runs(tmp_path: Path) -> None:
     pids, out = tmp_path / "pids", tmp_path / "out"
     hanging = script(tmp_path, "hanging", f"sleep 60 & echo $! $$ > {pids}; wait")
     after = script(tmp_path, "after", f"echo ran > {out}")
     notifier, lines = run((hanging, ()), (after, ()), script_timeout_s=0.2)
-    assert lines == [f"script {tmp_path}/hanging: killed: it ran longer than 0.2 s"]
+    assert lines == [f"script {tmp_path}/hanging: timed out after 0.2 s and was killed"]
     assert notifier.failed == 1
     assert out.read_text() == "ran\n"
     assert wait_until(lambda: not any(alive(int(pid)) for pid in pids.read_text().split()))
 
 
-def test_a_script_that_ignores_term_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_script_that_ignores_sigterm_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run_command, "KILL_AFTER_S", 0.1)
     pid = tmp_path / "pid"
     stubborn = script(tmp_path, "stubborn", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
     _, lines = run((stubborn, ()), script_timeout_s=0.2)
-    assert lines == [f"script {tmp_path}/stubborn: killed: it ran longer than 0.2 s"]
+    assert lines == [f"script {tmp_path}/stubborn: timed out after 0.2 s and was killed"]
     assert not alive(int(pid.read_text()))
 
 
-def test_a_child_that_ignores_term_is_killed_after_the_script_has_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_child_that_ignores_sigterm_is_killed_after_script_exits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run_command, "KILL_AFTER_S", 0.1)
     pid = tmp_path / "pid"
     child = script(tmp_path, "child", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
@@ -171,7 +171,7 @@ def test_a_child_that_ignores_term_is_killed_after_the_script_has_ended(tmp_path
             os.kill(number, signal.SIGKILL)
 
 
-def test_a_process_that_a_script_leaves_in_the_background_goes_on(tmp_path: Path) -> None:
+def test_background_process_of_script_keeps_running(tmp_path: Path) -> None:
     pid = tmp_path / "pid"
     starter = script(tmp_path, "starter", f"sleep 30 & echo $! > {pid}")
     notifier, _ = run((starter, ()))
@@ -180,14 +180,14 @@ def test_a_process_that_a_script_leaves_in_the_background_goes_on(tmp_path: Path
     os.kill(int(pid.read_text()), signal.SIGKILL)
 
 
-def test_a_flush_waits_no_longer_than_its_limit(tmp_path: Path) -> None:
+def test_flush_returns_within_its_timeout(tmp_path: Path) -> None:
     hanging = script(tmp_path, "hanging", "exec sleep 2")
     begun = time.monotonic()
     run((hanging, ()), limit_s=0.1)
     assert time.monotonic() - begun < 1.5
 
 
-def test_a_flush_that_gives_up_ends_the_script(tmp_path: Path) -> None:
+def test_flush_timeout_terminates_script(tmp_path: Path) -> None:
     pid = tmp_path / "pid"
     hanging = script(tmp_path, "hanging", f"echo $$ > {pid}; exec sleep 60")
     after = script(tmp_path, "after", "exit 0")
@@ -195,8 +195,8 @@ def test_a_flush_that_gives_up_ends_the_script(tmp_path: Path) -> None:
     number = int(pid.read_text())
     assert notifier.failed == 2
     assert lines == [
-        f"script {tmp_path}/hanging: ended: it still ran when the daemon stopped",
-        f"script {tmp_path}/after: not run: the daemon stops",
+        f"script {tmp_path}/hanging: terminated: still running when the daemon stopped",
+        f"script {tmp_path}/after: not run: the daemon is stopping",
     ]
     try:
         assert wait_until(lambda: not alive(number), 1.0)
@@ -210,10 +210,10 @@ def test_scripts_beyond_the_queue_limit_are_dropped_and_counted(tmp_path: Path, 
     one = script(tmp_path, "one", "exit 0")
     notifier, lines = run(*((one, ()) for _ in range(5)))
     assert notifier.failed == 2
-    assert lines == [f"script {tmp_path}/one: not run: 3 others are waiting"] * 2
+    assert lines == [f"script {tmp_path}/one: not run: the queue is full (3 scripts)"] * 2
 
 
-def test_an_idle_notifier_runs_the_next_script(tmp_path: Path) -> None:
+def test_idle_notifier_runs_next_script(tmp_path: Path) -> None:
     out = tmp_path / "out"
     one = script(tmp_path, "one", f"echo $1 >> {out}")
 
@@ -228,17 +228,17 @@ def test_an_idle_notifier_runs_the_next_script(tmp_path: Path) -> None:
     assert out.read_text() == "0\n1\n2\n"
 
 
-# -- identity and caution -------------------------------------------------------------------------------------------------
+# -- users and script security---------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
 def as_root() -> None:
     if os.geteuid() != 0:
-        pytest.skip("not root: scripts keep this user")
+        pytest.skip("running scripts as another user requires root")
 
 
 @pytest.mark.usefixtures("as_root")
-def test_a_script_runs_as_the_user_that_it_names_or_else_as_the_script_user(tmp_path: Path) -> None:
+def test_script_runs_as_its_user_or_the_script_user(tmp_path: Path) -> None:
     nobody = Script(("/bin/sh", "-c", 'test "$(id -un)" = nobody'), user="nobody")
     inherited = Script(("/bin/sh", "-c", 'test "$(id -un):$(id -G)" = "nobody:$(id -g nobody)"'))
     notifier, lines = run((nobody, ()), (inherited, ()), script_user="nobody")
@@ -246,20 +246,20 @@ def test_a_script_runs_as_the_user_that_it_names_or_else_as_the_script_user(tmp_
 
 
 @pytest.mark.usefixtures("as_root")
-def test_a_user_that_does_not_exist_runs_nothing() -> None:
+def test_script_with_unknown_user_is_not_run() -> None:
     notifier, lines = run((Script(("/bin/true",), user="no-such-user"), ()))
     assert notifier.failed == 1
     assert lines[0].startswith("script /bin/true: not run: no such user or group:")
 
 
 @pytest.mark.usefixtures("as_root")
-def test_a_script_that_others_can_write_is_refused_only_under_script_security(tmp_path: Path) -> None:
+def test_world_writable_script_is_rejected_only_with_script_security(tmp_path: Path) -> None:
     out = tmp_path / "out"
     open_ = script(tmp_path, "open", f"echo ran >> {out}")
     Path(open_.argv[0]).chmod(0o777)
     notifier, lines = run((open_, ()), enable_script_security=True)
     assert not out.exists()
-    assert lines == [f"script {tmp_path}/open: not run: {tmp_path}/open can be written by others than root"]
+    assert lines == [f"script {tmp_path}/open: not run: {tmp_path}/open is writable by users other than root"]
     notifier, lines = run((open_, ()))
     assert out.read_text() == "ran\n"
     assert notifier.failed == 0
@@ -269,12 +269,12 @@ def shell(text: str) -> Script:
     return Script(("/bin/sh", "-c", text))
 
 
-def test_a_failure_has_the_last_words_of_its_script_as_text() -> None:
+def test_failure_includes_escaped_stderr_tail() -> None:
     _, lines = run((shell(r"yes | head -c 999998 >&2; printf 'token\033[2J expired\n\n' >/dev/stderr; exit 1"), ()))
     assert lines == [r"script /bin/sh: exited with status 1: token\x1b[2J expired"]
 
 
-def test_what_a_script_leaves_behind_may_go_on_writing_when_the_daemon_has_ended(tmp_path: Path) -> None:
+def test_background_process_can_write_to_stderr_after_daemon_exits(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "go")
     os.mkfifo(tmp_path / "done")
     run((shell(f"(read x <{tmp_path}/go; head -c 200000 /dev/zero >&2; echo $? >{tmp_path}/done) &"), ()))
@@ -282,7 +282,7 @@ def test_what_a_script_leaves_behind_may_go_on_writing_when_the_daemon_has_ended
     assert (tmp_path / "done").read_text() == "0\n"
 
 
-def test_a_failure_is_a_condition_until_the_next_state_or_until_the_file_has_the_script_no_more() -> None:
+def test_failure_is_a_problem_until_next_state_or_script_removal() -> None:
     heard, failing = Heard(), shell("exit 1")
 
     async def work() -> None:
@@ -291,7 +291,7 @@ def test_a_failure_is_a_condition_until_the_next_state_or_until_the_file_has_the
         for subject in ("VI_1", "VI_2", "VI_3"):
             notifier.run(subject, failing)
             notifier.run(subject, shell("exit 0"))  # notify, after notify_master
-        notifier.begin("VI_3")  # while its scripts still wait
+        notifier.begin("VI_3")  # while its scripts are still queued
         await notifier.flush(5.0)
         assert sorted(line.split()[0] for line in heard.held) == ["VI_1", "VI_2"]
         notifier.begin("VI_1")
@@ -303,7 +303,7 @@ def test_a_failure_is_a_condition_until_the_next_state_or_until_the_file_has_the
     asyncio.run(work())
 
 
-def test_the_failure_for_a_subject_that_a_reload_has_removed_is_over_when_it_is_told() -> None:
+def test_failure_for_removed_subject_is_an_incident_not_a_problem() -> None:
     heard = Heard()
 
     async def work() -> None:

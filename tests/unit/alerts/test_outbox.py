@@ -1,4 +1,4 @@
-"""Alerts reach the mail server in order and once, also after temporary failures."""
+"""Alerts reach the mail server in order and exactly once, even after temporary failures."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def on_disk(folder: Path) -> int:
     return len(list(folder.glob("*.mail")))
 
 
-def test_mails_arrive_in_order_and_once_and_leave_the_disk(tmp_path: Path) -> None:
+def test_emails_arrive_once_in_order_and_are_removed_from_disk(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Inbox()
         async with mail_server(inbox) as server:
@@ -91,7 +91,7 @@ def test_mails_arrive_in_order_and_once_and_leave_the_disk(tmp_path: Path) -> No
     run(test())
 
 
-def test_what_has_waited_for_the_server_comes_as_one_mail(tmp_path: Path, closed_port: Endpoint) -> None:
+def test_backlog_is_sent_as_one_email(tmp_path: Path, closed_port: Endpoint) -> None:
     async def test() -> None:
         inbox = Inbox()
         box, log = outbox(tmp_path, closed_port)
@@ -111,7 +111,7 @@ def test_what_has_waited_for_the_server_comes_as_one_mail(tmp_path: Path, closed
     run(test())
 
 
-def test_alerts_that_come_together_are_one_file(tmp_path: Path, closed_port: Endpoint) -> None:
+def test_simultaneous_alerts_share_one_file(tmp_path: Path, closed_port: Endpoint) -> None:
     async def test() -> None:
         box, _ = outbox(tmp_path, closed_port)
         box.send([(Alert(subject, ""), 0.0) for subject in "abc"])
@@ -122,7 +122,7 @@ def test_alerts_that_come_together_are_one_file(tmp_path: Path, closed_port: End
 
 
 @pytest.mark.parametrize("flushed", [False, True])
-def test_what_gathers_after_a_mail_about_many_follows_and_at_once_in_a_flush(
+def test_next_batch_follows_after_pause_or_immediately_on_flush(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flushed: bool
 ) -> None:
     monkeypatch.setattr(mail_queue, "MANY", 1)
@@ -142,7 +142,7 @@ def test_what_gathers_after_a_mail_about_many_follows_and_at_once_in_a_flush(
     run(test())
 
 
-def test_every_recipient_gets_the_mail_by_the_bare_address(tmp_path: Path) -> None:
+def test_envelope_uses_bare_addresses(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Inbox()
         async with mail_server(inbox) as server:
@@ -159,7 +159,7 @@ def test_every_recipient_gets_the_mail_by_the_bare_address(tmp_path: Path) -> No
     run(test())
 
 
-def test_a_body_of_dots_arrives_as_it_was(tmp_path: Path) -> None:
+def test_body_with_leading_dots_arrives_unchanged(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Inbox()
         async with mail_server(inbox) as server:
@@ -182,7 +182,7 @@ def test_without_recipients_or_a_server_nothing_is_queued(tmp_path: Path) -> Non
     run(test())
 
 
-def test_mails_wait_for_a_server_that_is_down_and_keep_their_order(tmp_path: Path) -> None:
+def test_emails_stay_queued_in_order_while_server_is_down(tmp_path: Path) -> None:
     with socket.socket() as placeholder:
         placeholder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         placeholder.bind((ADDRESS, 0))
@@ -201,12 +201,12 @@ def test_mails_wait_for_a_server_that_is_down_and_keep_their_order(tmp_path: Pat
             assert inbox.subjects == labelled("a", "b", "c")
             postponed = [line for line in log if "not sent" in line]
             assert postponed[0].startswith("SMTP alert not sent (127.0.0.1:")
-            assert postponed[0].endswith("trying again in 0.05 s, 2 waiting")
+            assert postponed[0].endswith("retrying in 0.05 s, 2 queued")
 
         run(test())
 
 
-def test_a_server_that_is_busy_for_one_answer_gets_the_mail_once_and_first(tmp_path: Path) -> None:
+def test_temporary_failure_is_retried_without_duplicates_or_reordering(tmp_path: Path) -> None:
     async def test() -> None:
         for stage in ("answers", "at_rcpt", "at_mail"):
             inbox = Inbox()
@@ -221,7 +221,7 @@ def test_a_server_that_is_busy_for_one_answer_gets_the_mail_once_and_first(tmp_p
     run(test())
 
 
-def test_a_mail_that_the_server_will_never_take_is_dropped_alone(tmp_path: Path) -> None:
+def test_permanent_rejection_drops_only_that_email(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Inbox()
         inbox.by_subject = {"[LVS_1] b": "550 we do not like it"}
@@ -233,13 +233,13 @@ def test_a_mail_that_the_server_will_never_take_is_dropped_alone(tmp_path: Path)
         assert (box.delivered, box.dropped, on_disk(tmp_path)) == (2, 1, 0)
         assert "SMTP alert dropped: 550 we do not like it" in log
         assert log.held == [], "a later one was accepted"
-        assert "mails are refused, and lost: 550 we do not like it" in log
+        assert "mails were rejected and are lost: 550 we do not like it" in log
 
     run(test())
 
 
 @pytest.mark.parametrize(("stage", "arrive"), [("at_mail", "ab"), ("at_rcpt", "b")])
-def test_a_refused_recipient_drops_the_mail_and_a_refused_sender_keeps_it(tmp_path: Path, stage: str, arrive: str) -> None:
+def test_rejected_recipient_drops_email_but_rejected_sender_keeps_it(tmp_path: Path, stage: str, arrive: str) -> None:
     async def test() -> None:
         inbox = Inbox()
         setattr(inbox, stage, ["550 no such user"])
@@ -253,7 +253,7 @@ def test_a_refused_recipient_drops_the_mail_and_a_refused_sender_keeps_it(tmp_pa
     run(test())
 
 
-def test_one_recipient_refused_does_not_keep_the_others_from_their_mail(tmp_path: Path) -> None:
+def test_rejected_recipient_does_not_affect_others(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Inbox()
         inbox.at_rcpt = ["550 no such user"]
@@ -266,7 +266,7 @@ def test_one_recipient_refused_does_not_keep_the_others_from_their_mail(tmp_path
     run(test())
 
 
-def test_a_new_run_sends_what_the_former_one_left_and_then_its_own(tmp_path: Path, closed_port: Endpoint) -> None:
+def test_restart_sends_previous_queue_before_new_alerts(tmp_path: Path, closed_port: Endpoint) -> None:
     async def former() -> None:
         box, _ = outbox(tmp_path, closed_port)
         send(box, "a", "b")
@@ -282,7 +282,7 @@ def test_a_new_run_sends_what_the_former_one_left_and_then_its_own(tmp_path: Pat
             box.recover()
             send(box, "c")
             await until(lambda: box.delivered == 3, "three mails")
-            assert log[0] == "2 queued alerts of a former run are sent now"
+            assert log[0] == "Sending 2 alerts queued by a previous run"
         assert inbox.subjects == labelled("a", "b", "c")
 
     run(former())
@@ -291,9 +291,7 @@ def test_a_new_run_sends_what_the_former_one_left_and_then_its_own(tmp_path: Pat
     assert on_disk(tmp_path) == 0
 
 
-def test_a_queued_mail_that_vanished_from_the_disk_is_dropped_and_the_next_one_goes(
-    tmp_path: Path, closed_port: Endpoint
-) -> None:
+def test_email_missing_from_disk_is_dropped_and_next_is_sent(tmp_path: Path, closed_port: Endpoint) -> None:
     async def test() -> None:
         inbox = Inbox()
         box, log = outbox(tmp_path, closed_port)
@@ -309,7 +307,7 @@ def test_a_queued_mail_that_vanished_from_the_disk_is_dropped_and_the_next_one_g
     run(test())
 
 
-def test_a_disk_error_is_logged_once_and_the_mails_are_sent(tmp_path: Path) -> None:
+def test_disk_error_is_logged_once_and_emails_are_still_sent(tmp_path: Path) -> None:
     (tmp_path / "mail").write_text("in the way")
 
     async def test() -> None:
@@ -325,7 +323,7 @@ def test_a_disk_error_is_logged_once_and_the_mails_are_sent(tmp_path: Path) -> N
     run(test())
 
 
-def test_a_flush_sends_what_waits_for_its_time_now_and_gives_up_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flush_skips_backoff_and_respects_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 30.0)
     monkeypatch.setattr(mail_queue, "LONGEST_RETRY_S", 30.0)
 
@@ -335,7 +333,7 @@ def test_a_flush_sends_what_waits_for_its_time_now_and_gives_up_in_time(tmp_path
         async with mail_server(inbox) as server:
             box, _ = outbox(tmp_path, server)
             send(box, "a", "b")
-            await until(lambda: box.machine.state.value == "waiting", "a refusal")
+            await until(lambda: box.machine.state.value == "waiting", "a deferral")
             await box.flush(5.0)
         assert inbox.subjects == labelled("a", "b")
 
@@ -392,7 +390,7 @@ async def gone_at_data(reader: asyncio.StreamReader, writer: asyncio.StreamWrite
 
 
 @pytest.mark.parametrize("serve", [silent, at_once_gone, garbage, endless, endless_lines, no_service, gone_at_data])
-def test_a_server_that_misbehaves_postpones_the_mail(tmp_path: Path, serve: object) -> None:
+def test_misbehaving_server_postpones_email(tmp_path: Path, serve: object) -> None:
     async def test() -> None:
         inbox = Inbox()
         async with scripted_server(serve) as bad:  # type: ignore[arg-type]
@@ -409,7 +407,7 @@ def test_a_server_that_misbehaves_postpones_the_mail(tmp_path: Path, serve: obje
     run(test())
 
 
-def test_a_server_that_hangs_up_after_it_took_the_mail_gets_it_once(tmp_path: Path) -> None:
+def test_disconnect_after_acceptance_causes_no_duplicate(tmp_path: Path) -> None:
     taken: list[bytes] = []
 
     async def rude(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -431,7 +429,7 @@ def test_a_server_that_hangs_up_after_it_took_the_mail_gets_it_once(tmp_path: Pa
     run(test())
 
 
-def test_a_host_that_has_no_address_postpones_the_mail(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresolvable_server_postpones_email(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def no_such_host(*arguments: object, **options: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -448,7 +446,7 @@ def test_a_host_that_has_no_address_postpones_the_mail(tmp_path: Path, monkeypat
     run(test())
 
 
-def test_a_time_limit_is_named_in_the_log(tmp_path: Path) -> None:
+def test_timeout_is_logged(tmp_path: Path) -> None:
     async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
 
@@ -472,12 +470,12 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
 
 @pytest.fixture
 def trusted(certificate: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> tuple[str, str]:
-    """The certificate, known to this machine as an authority's."""
+    """Make the certificate a trusted CA on this host."""
     monkeypatch.setenv("SSL_CERT_FILE", certificate[0])
     return certificate
 
 
-def test_a_mail_goes_through_starttls_and_a_password(tmp_path: Path, trusted: tuple[str, str]) -> None:
+def test_email_is_sent_with_starttls_and_password(tmp_path: Path, trusted: tuple[str, str]) -> None:
     password = tmp_path / "password"
     password.write_text("secret\n")
 
@@ -497,7 +495,7 @@ def test_a_mail_goes_through_starttls_and_a_password(tmp_path: Path, trusted: tu
     run(test())
 
 
-def test_a_mail_uses_tls_from_the_first_byte(tmp_path: Path, trusted: tuple[str, str]) -> None:
+def test_email_is_sent_with_implicit_tls(tmp_path: Path, trusted: tuple[str, str]) -> None:
     async def test() -> None:
         inbox = Inbox()
         loop = asyncio.get_running_loop()
@@ -514,7 +512,7 @@ def test_a_mail_uses_tls_from_the_first_byte(tmp_path: Path, trusted: tuple[str,
 
 
 @pytest.mark.parametrize("security", ["starttls", "tls"])
-def test_a_server_with_an_untrusted_certificate_gets_no_mail(tmp_path: Path, certificate: tuple[str, str], security: str) -> None:
+def test_untrusted_certificate_blocks_delivery(tmp_path: Path, certificate: tuple[str, str], security: str) -> None:
     async def test() -> None:
         inbox = Inbox()
         loop = asyncio.get_running_loop()
@@ -535,7 +533,7 @@ def test_a_server_with_an_untrusted_certificate_gets_no_mail(tmp_path: Path, cer
     run(test())
 
 
-def test_a_server_without_starttls_gets_no_mail_that_asked_for_it(tmp_path: Path) -> None:
+def test_starttls_is_not_downgraded_to_plaintext(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Inbox()
         async with mail_server(inbox) as server:
@@ -551,7 +549,7 @@ def test_a_server_without_starttls_gets_no_mail_that_asked_for_it(tmp_path: Path
 
 @pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS")
 @pytest.mark.parametrize("password", ["wrong\n", None], ids=["wrong", "missing file"])
-def test_a_password_that_is_not_right_postpones_and_never_shows(tmp_path: Path, password: str | None) -> None:
+def test_invalid_password_postpones_email_and_is_not_logged(tmp_path: Path, password: str | None) -> None:
     file = tmp_path / "password"
     if password is not None:
         file.write_text(password)
@@ -565,14 +563,14 @@ def test_a_password_that_is_not_right_postpones_and_never_shows(tmp_path: Path, 
             await until(lambda: box.machine.attempts, "an attempt")
             assert "wrong" not in log.text
             assert box.dropped == 0
-            file.write_text("secret")  # the administrator puts it right
+            file.write_text("secret")  # the administrator fixes it
             await until(lambda: box.delivered == 1, "a mail")
         assert inbox.subjects == labelled("a")
 
     run(test())
 
 
-def test_a_plain_session_with_a_server_that_offers_tls_stays_plain(tmp_path: Path, certificate: tuple[str, str]) -> None:
+def test_security_none_does_not_use_offered_starttls(tmp_path: Path, certificate: tuple[str, str]) -> None:
     async def test() -> None:
         inbox = Inbox()
         async with mail_server(inbox, tls_context=server_tls(*certificate)) as server:
@@ -584,20 +582,20 @@ def test_a_plain_session_with_a_server_that_offers_tls_stays_plain(tmp_path: Pat
     run(test())
 
 
-def test_a_mail_queued_for_a_server_that_the_file_no_longer_names_is_dropped(tmp_path: Path, closed_port: Endpoint) -> None:
+def test_queued_email_is_dropped_when_smtp_server_is_removed(tmp_path: Path, closed_port: Endpoint) -> None:
     async def test() -> None:
         box, log = outbox(tmp_path, closed_port)
         send(box, "a")
         await until(lambda: box.machine.attempts, "an attempt")
         box.configure(settings(None), "LVS_1")
         await until(lambda: box.dropped == 1, "the mail is dropped")
-        assert "no smtp_server is configured any more" in log.text
+        assert "smtp_server is no longer configured" in log.text
         assert on_disk(tmp_path) == 0
 
     run(test())
 
 
-def test_more_mails_than_the_queue_holds_are_refused_and_leave_the_disk(
+def test_emails_beyond_queue_limit_are_dropped_and_removed_from_disk(
     tmp_path: Path, closed_port: Endpoint, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mail_queue, "MAX_QUEUED", 3)
@@ -606,7 +604,7 @@ def test_more_mails_than_the_queue_holds_are_refused_and_leave_the_disk(
         box, log = outbox(tmp_path, closed_port)
         send(box, *"abcde")
         assert (len(box.machine), box.machine.refused, box.dropped, on_disk(tmp_path)) == (3, 2, 2, 3)
-        assert "SMTP alert dropped: more than 3 mails are waiting" in log.text
+        assert "SMTP alert dropped: the queue is full (3 alerts)" in log.text
         with contextlib.suppress(Exception):
             await box.flush(0.0)
 
@@ -614,7 +612,7 @@ def test_more_mails_than_the_queue_holds_are_refused_and_leave_the_disk(
 
 
 @pytest.mark.parametrize(("known", "host"), [(True, "lb1.example.com"), (False, "lb1")])
-def test_sender_greeting_and_label_default_to_the_full_name_of_this_host(
+def test_sender_helo_and_subject_prefix_default_to_fqdn(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, known: bool, host: str
 ) -> None:
     look_up = socket.getaddrinfo

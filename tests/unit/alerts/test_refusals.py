@@ -1,4 +1,4 @@
-"""A mail server that refuses one recipient, or the password, and one of whose addresses is dead."""
+"""A mail server that rejects one recipient or the password, or that has an unreachable address."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def impatience(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Choosy(Inbox):
-    """Has an answer to some recipients."""
+    """Sends a configured reply for some recipients."""
 
     def __init__(self, **answers: str) -> None:
         super().__init__()
@@ -47,30 +47,30 @@ class Choosy(Inbox):
         return "250 OK"
 
     def got(self, address: str) -> list[str]:
-        """The subjects that somebody has got."""
+        """Return the subjects that ``address`` has received."""
         mails = zip(self.subjects, self.envelopes, strict=True)
         return [subject.removeprefix("[LVS_1] ") for subject, envelope in mails if address in envelope.rcpt_tos]
 
 
-def test_who_is_refused_for_now_gets_every_alert_later_and_in_order(tmp_path: Path) -> None:
+def test_deferred_recipient_gets_all_alerts_later_in_order(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Choosy(night="451 4.7.1 greylisted")
         async with mail_server(inbox) as server:
             box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
             send(box, "a", "b", "c")
-            await until(lambda: box.delivered == 3, "the day shift's")
+            await until(lambda: box.delivered == 3, "delivery to the day shift")
             assert (inbox.got(DAY), inbox.got(NIGHT), box.waiting) == (["a", "b", "c"], [], 3)
-            assert f"SMTP alert to {NIGHT} not sent (451 4.7.1 greylisted): trying again in 0.05 s" in log.text
+            assert f"SMTP alert to {NIGHT} not sent (451 4.7.1 greylisted): retrying in 0.05 s" in log.text
             assert "greylisted" in box.last_error
             del inbox.to["night"]
-            await until(lambda: not box.waiting, "the night shift's")
+            await until(lambda: not box.waiting, "delivery to the night shift")
         assert (inbox.got(DAY), inbox.got(NIGHT), box.last_error) == (["a", "b", "c"], ["a", "b", "c"], "")
         assert list(tmp_path.iterdir()) == []
 
     run(test())
 
 
-def test_one_who_is_refused_is_not_asked_for_again_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deferred_recipient_is_not_retried_immediately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mail_queue, "FIRST_RETRY_S", 60.0)
 
     async def test() -> None:
@@ -78,66 +78,66 @@ def test_one_who_is_refused_is_not_asked_for_again_at_once(tmp_path: Path, monke
         async with mail_server(inbox) as server:
             box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
             send(box, "a")
-            await until(lambda: "mailbox full" in log.text, "the refusal")
+            await until(lambda: "mailbox full" in log.text, "the deferral")
             send(box, "b")
-            await until(lambda: box.delivered == 2, "the other's")
+            await until(lambda: box.delivered == 2, "delivery to the other recipient")
             assert inbox.asked == ["day", "night", "day"]
 
     run(test())
 
 
-def test_a_next_run_sends_what_one_recipient_has_not_got(tmp_path: Path) -> None:
+def test_restart_sends_backlog_of_one_recipient(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Choosy(night="451 later")
         async with mail_server(inbox) as server:
             people = {"recipients": (DAY, f"The Night Shift <{NIGHT}>")}
             former, _ = outbox(tmp_path, server, **people)
             send(former, "a", "b")
-            await until(lambda: former.delivered == 2, "the day shift's")
+            await until(lambda: former.delivered == 2, "delivery to the day shift")
             await former.flush(1.0)
             inbox.to.clear()
             box = MailOutbox(Spool(tmp_path), Log(), no_password)
             box.configure(settings(server, **people), "LVS_1")
             box.recover()
-            await until(lambda: not box.waiting, "the night shift's")
+            await until(lambda: not box.waiting, "delivery to the night shift")
         assert (inbox.got(DAY), inbox.got(NIGHT)) == (["a", "b"], ["a", "b"])
 
     run(test())
 
 
-def test_who_leaves_the_file_gets_no_late_mail_and_damaged_ones_are_said(tmp_path: Path) -> None:
+def test_backlog_of_removed_recipient_is_dropped_and_corrupt_files_are_reported(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Choosy(night="451 later")
         async with mail_server(inbox) as server:
             box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
             send(box, "a")
-            await until(lambda: box.waiting and box.delivered, "a late one")
+            await until(lambda: box.waiting and box.delivered, "a deferred email")
             box.configure(settings(server, recipients=(DAY,)), "LVS_1")
             await until(lambda: not box.waiting, "it is dropped")
-            assert f"{NIGHT} is not in notification_email any more" in log.text
+            assert f"{NIGHT} is no longer in notification_email" in log.text
             (tmp_path / "000000000001.late-0").write_bytes(b"{")
             box.recover()
-        assert "1 alerts for one recipient were damaged" in log.text
+        assert "1 queued alerts for one recipient were dropped: their files are corrupt" in log.text
         assert list(tmp_path.iterdir()) == []
 
     run(test())
 
 
-def test_one_whom_the_server_will_never_know_is_named_once(tmp_path: Path) -> None:
+def test_permanently_rejected_recipient_is_reported_once(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Choosy(night="550 no such user")
         async with mail_server(inbox) as server:
             box, log = outbox(tmp_path, server, recipients=(DAY, NIGHT))
             send(box, "a", "b")
             await until(lambda: box.delivered == 2, "both")
-        assert log.count(f"mails to {NIGHT} are refused, and lost: 550 no such user") == 1
+        assert log.count(f"mails to {NIGHT} were rejected and are lost: 550 no such user") == 1
         assert (box.waiting, box.last_error) == (0, f"{NIGHT}: 550 no such user")
 
     run(test())
 
 
 @pytest.mark.filterwarnings("ignore:Requiring AUTH while not requiring TLS")
-def test_a_refused_password_is_shown_again_when_it_is_another(tmp_path: Path) -> None:
+def test_rejected_password_is_retried_only_after_it_changes(tmp_path: Path) -> None:
     shown: list[bytes] = []
 
     def judge(server: SMTP, session: Session, envelope: Envelope, mechanism: str, data: LoginPassword) -> AuthResult:
@@ -151,17 +151,17 @@ def test_a_refused_password_is_shown_again_when_it_is_another(tmp_path: Path) ->
         async with mail_server(inbox, **options) as server:
             box, log = outbox(tmp_path / "mail", server, user="relevo", password_file=str(file))
             send(box, "a")
-            await until(lambda: box.machine.attempts, "a refusal")
+            await until(lambda: box.machine.attempts, "a rejection")
             tries = len(shown)
             box.configure(settings(server, user="relevo", password_file=str(file)), "other name")
             for _ in range(3):  # as a stop does
                 await box.flush(0.1)
             assert (tries, len(shown)) == (2, 2), "PLAIN and LOGIN, once"
-            assert f"another password in {file} is used at once): trying again in 900 s" in log.text
+            assert f"fix the password in {file} to retry immediately): retrying in 900 s" in log.text
             send(box, "b")
             box, log = outbox(tmp_path / "mail", server, user="relevo", password_file=str(file))
             box.recover()
-            await until(lambda: box.machine.attempts, "the next run's refusal")
+            await until(lambda: box.machine.attempts, "a rejection after the restart")
             file.write_text("secret")
             await until(lambda: box.delivered == 2, "both mails")
         assert inbox.subjects == labelled("a", "b")
@@ -169,14 +169,14 @@ def test_a_refused_password_is_shown_again_when_it_is_another(tmp_path: Path) ->
     run(test())
 
 
-def test_a_server_that_wants_an_account_costs_no_alert(tmp_path: Path) -> None:
+def test_authentication_required_reply_loses_no_alert(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Inbox()
         inbox.at_mail = ["530 5.7.0 Authentication required"]
         async with mail_server(inbox) as server:
             box, log = outbox(tmp_path, server)
             send(box, "a")
-            await until(lambda: box.delivered == 1, "the mail, when the server lets it")
+            await until(lambda: box.delivered == 1, "delivery on the retry")
         assert "530 5.7.0 Authentication required" in log.text
 
     run(test())
@@ -184,7 +184,7 @@ def test_a_server_that_wants_an_account_costs_no_alert(tmp_path: Path) -> None:
 
 @pytest.fixture
 def dead_address(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """The name ``mail.example`` has 127.0.0.2, where packets vanish, and 127.0.0.1."""
+    """Resolve ``mail.example`` to 127.0.0.2, which drops packets, and to 127.0.0.1."""
     with contextlib.ExitStack() as stack:
         full = stack.enter_context(socket.socket())
         full.bind(("127.0.0.2", 0))
@@ -203,7 +203,7 @@ def dead_address(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         yield
 
 
-def test_a_dead_address_delays_a_connection_by_a_moment(dead_address: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_address_only_briefly_delays_connection(dead_address: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tcp_connect, "NEXT_ADDRESS_S", 0.01)
 
     async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -221,9 +221,7 @@ def test_a_dead_address_delays_a_connection_by_a_moment(dead_address: None, monk
     run(test())
 
 
-def test_an_address_that_takes_connections_and_does_not_answer_is_left_for_another(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_address_without_greeting_is_replaced_by_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def test() -> None:
         inbox = Inbox()
         async with mail_server(inbox) as server, await asyncio.start_server(lambda *_: None, "127.0.0.2", server.port):
@@ -238,7 +236,7 @@ def test_an_address_that_takes_connections_and_does_not_answer_is_left_for_anoth
 
 
 @pytest.mark.parametrize("offered", [True, False])
-def test_an_address_that_is_not_ascii_needs_smtputf8_and_the_others_do_not(tmp_path: Path, offered: bool) -> None:
+def test_only_non_ascii_recipient_requires_smtputf8(tmp_path: Path, offered: bool) -> None:
     async def test() -> None:
         inbox, other = Choosy(), "jörg@example.com"
         async with mail_server(inbox, enable_SMTPUTF8=offered) as server:
@@ -249,6 +247,6 @@ def test_an_address_that_is_not_ascii_needs_smtputf8_and_the_others_do_not(tmp_p
         assert [envelope.smtp_utf8 for envelope in inbox.envelopes] == [False, True][: 1 + offered]
         assert f"To: {DAY}\r\n".encode() in inbox.raw[0]
         assert (f"To: {other}, {DAY}".encode() in inbox.raw[-1]) == offered
-        assert (f"{other}: the server takes only addresses in ASCII" in log.text) != offered
+        assert (f"{other}: the server accepts only ASCII addresses" in log.text) != offered
 
     run(test())

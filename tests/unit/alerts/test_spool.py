@@ -1,4 +1,4 @@
-"""The queue on disk: whole mails or none, also after errors."""
+"""The on-disk queue: writes are atomic, even after errors."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def spool(folder: Path) -> tuple[Spool, list[int]]:
     return made, made.recover()
 
 
-def test_a_mail_is_on_disk_as_soon_as_it_is_added_and_for_us_alone(tmp_path: Path) -> None:
+def test_added_alert_is_written_immediately_with_private_permissions(tmp_path: Path) -> None:
     queue, found = spool(tmp_path / "deep" / "mail")
     assert found == []
     number = queue.add(b"first\r\n")
@@ -39,7 +39,7 @@ def test_a_mail_is_on_disk_as_soon_as_it_is_added_and_for_us_alone(tmp_path: Pat
     assert queue.errors == 0
 
 
-def test_a_new_run_finds_what_the_former_one_left_in_its_order_and_numbers_go_on(tmp_path: Path) -> None:
+def test_restart_recovers_alerts_in_order_and_continues_numbering(tmp_path: Path) -> None:
     queue, _ = spool(tmp_path)
     numbers = [queue.add(b"%d" % n) for n in range(12)]
     for number in numbers[3:6]:
@@ -50,7 +50,7 @@ def test_a_new_run_finds_what_the_former_one_left_in_its_order_and_numbers_go_on
     assert again.add(b"new") == 13
 
 
-def test_mails_that_come_together_are_a_file_that_says_which_are_left(tmp_path: Path) -> None:
+def test_batch_file_name_tracks_remaining_alerts(tmp_path: Path) -> None:
     queue, _ = spool(tmp_path)
     assert queue.add(b"before") == 1
     mails = [b"%d" % number for number in range(2, 2502)]
@@ -71,10 +71,10 @@ def test_mails_that_come_together_are_a_file_that_says_which_are_left(tmp_path: 
     assert again.add_all([b"one"]) == [2502]
     again.remove(*found, 2502)
     assert list(tmp_path.iterdir()) == []
-    assert again.errors == 1  # that of the read
+    assert again.errors == 1  # from the failed read
 
 
-def test_mails_that_come_together_are_kept_in_memory_when_the_disk_is_full(tmp_path: Path) -> None:
+def test_batch_is_kept_in_memory_when_disk_is_full(tmp_path: Path) -> None:
     queue, _ = spool(tmp_path)
     with full_disk(100):
         numbers = queue.add_all([b"x" * 60, b"y" * 60])
@@ -84,7 +84,7 @@ def test_mails_that_come_together_are_kept_in_memory_when_the_disk_is_full(tmp_p
     assert not any(queue.holds(number) for number in numbers)
 
 
-def test_what_is_left_of_mails_that_came_together_is_on_the_disk_too(tmp_path: Path) -> None:
+def test_renamed_batch_is_synced(tmp_path: Path) -> None:
     queue, _ = spool(tmp_path)
     queue.add_all([b"a", b"b", b"c"])
     assert [queue.sync(), queue.sync()] == [True, False]
@@ -92,7 +92,7 @@ def test_what_is_left_of_mails_that_came_together_is_on_the_disk_too(tmp_path: P
     assert queue.sync()
 
 
-def test_a_disk_that_cannot_note_what_is_left_keeps_the_mails_readable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_rename_keeps_batch_readable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     queue, _ = spool(tmp_path)
     queue.add_all([b"a", b"b", b"c"])
 
@@ -104,13 +104,13 @@ def test_a_disk_that_cannot_note_what_is_left_keeps_the_mails_readable(tmp_path:
     assert [queue.read(2), queue.read(3)] == [b"b", b"c"]
 
 
-def test_of_a_file_that_was_cut_short_the_mails_that_lack_are_empty(tmp_path: Path) -> None:
+def test_alerts_missing_from_truncated_batch_read_as_empty(tmp_path: Path) -> None:
     (tmp_path / "000000000001-000000000003.mail").write_bytes(b"whole")
     queue, found = spool(tmp_path)
     assert [queue.read(number) for number in found] == [b"", b"", b"whole"]
 
 
-def test_a_crash_amid_writing_leaves_no_half_of_a_mail(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crash_during_write_leaves_no_partial_alert(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     queue, _ = spool(tmp_path)
     queue.add(b"whole")
 
@@ -128,7 +128,7 @@ def test_a_crash_amid_writing_leaves_no_half_of_a_mail(tmp_path: Path, monkeypat
     assert again.add(b"next") == 2
 
 
-def test_files_of_others_are_left_alone(tmp_path: Path) -> None:
+def test_foreign_files_are_not_touched(tmp_path: Path) -> None:
     others = ["README", "note.mail", "a1.mail", "-1.mail", "7-9000.mail", "1.mail.bak", ".mail", "1.txt"]
     for name in others:
         (tmp_path / name).write_text(name)
@@ -140,9 +140,7 @@ def test_files_of_others_are_left_alone(tmp_path: Path) -> None:
     assert [(tmp_path / name).read_text() for name in others] == others
 
 
-def test_a_folder_that_looks_like_half_a_mail_does_not_hide_the_mails_behind_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_directory_named_like_partial_file_does_not_abort_recovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "000000000000.part").mkdir()
     (tmp_path / "000000000001.mail").write_bytes(b"waiting")
     listed = Path.iterdir
@@ -153,7 +151,7 @@ def test_a_folder_that_looks_like_half_a_mail_does_not_hide_the_mails_behind_it(
     assert (tmp_path / "000000000001.mail").read_bytes() == b"waiting"
 
 
-def test_a_mail_that_is_gone_or_a_folder_reads_as_none_with_an_error(tmp_path: Path) -> None:
+def test_reading_missing_file_or_directory_returns_none_and_records_error(tmp_path: Path) -> None:
     (tmp_path / "000000000009.mail").mkdir()
     queue, found = spool(tmp_path)
     assert found == [9]
@@ -165,8 +163,8 @@ def test_a_mail_that_is_gone_or_a_folder_reads_as_none_with_an_error(tmp_path: P
     assert queue.errors == 3
 
 
-def test_without_a_folder_mails_are_kept_in_memory_with_an_error(tmp_path: Path) -> None:
-    (tmp_path / "mail").write_text("a file in the folder's place")
+def test_alerts_are_kept_in_memory_without_queue_directory(tmp_path: Path) -> None:
+    (tmp_path / "mail").write_text("a file instead of the directory")
     queue, found = spool(tmp_path / "mail")
     assert found == []
     assert queue.last_error.endswith(("File exists", "Not a directory"))
@@ -176,10 +174,10 @@ def test_without_a_folder_mails_are_kept_in_memory_with_an_error(tmp_path: Path)
     for number in numbers:
         queue.remove(number)
     assert queue.read(numbers[0]) is None
-    assert (tmp_path / "mail").read_text() == "a file in the folder's place"
+    assert (tmp_path / "mail").read_text() == "a file instead of the directory"
 
 
-def test_a_folder_that_cannot_be_written_keeps_mails_in_memory(tmp_path: Path) -> None:
+def test_alerts_are_kept_in_memory_if_directory_is_not_writable(tmp_path: Path) -> None:
     if os.geteuid() == 0:
         pytest.skip("root may write everywhere")
     tmp_path.chmod(0o500)
@@ -200,7 +198,7 @@ def full_disk(room: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
-def test_a_full_disk_keeps_the_mail_in_memory_and_leaves_no_half_of_it(tmp_path: Path) -> None:
+def test_full_disk_keeps_alert_in_memory_and_leaves_no_partial_file(tmp_path: Path) -> None:
     queue, _ = spool(tmp_path)
     with full_disk(100):
         number = queue.add(b"x" * 1000)
@@ -212,10 +210,10 @@ def test_a_full_disk_keeps_the_mail_in_memory_and_leaves_no_half_of_it(tmp_path:
     assert [p.name for p in tmp_path.iterdir()] == ["000000000002.mail"]
     queue.remove(number)
     assert queue.read(number) is None
-    assert queue.errors == 2  # nothing on disk to remove was no error, the read of it was
+    assert queue.errors == 2  # the removal was not an error, but the read was
 
 
-def test_a_disk_that_refuses_to_sync_is_noted_and_the_mail_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fsync_error_is_recorded_and_alert_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(_descriptor: int) -> None:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
@@ -227,7 +225,7 @@ def test_a_disk_that_refuses_to_sync_is_noted_and_the_mail_stays(tmp_path: Path,
     assert queue.read(number) == b"kept"
 
 
-def test_a_mail_too_large_to_be_ours_is_not_read_whole(tmp_path: Path) -> None:
+def test_oversized_file_is_read_only_up_to_the_limit(tmp_path: Path) -> None:
     with open(tmp_path / "000000000001.mail", "wb") as file:
         file.truncate(1 << 30)
     queue, found = spool(tmp_path)
@@ -237,7 +235,7 @@ def test_a_mail_too_large_to_be_ours_is_not_read_whole(tmp_path: Path) -> None:
 
 @settings(max_examples=30)
 @given(st.lists(st.one_of(st.binary(max_size=50), st.integers(0, 20), st.none()), max_size=40))
-def test_whatever_is_added_removed_and_restarted_the_disk_holds_what_is_left(steps: list[bytes | int | None]) -> None:
+def test_disk_matches_model_after_random_adds_removes_and_restarts(steps: list[bytes | int | None]) -> None:
     import tempfile
 
     with tempfile.TemporaryDirectory() as folder:
@@ -258,7 +256,7 @@ def test_whatever_is_added_removed_and_restarted_the_disk_holds_what_is_left(ste
         assert {n: queue.read(n) for n in left} == left
 
 
-def test_mails_of_a_former_release_leave_first_and_once(tmp_path: Path) -> None:
+def test_legacy_eml_files_are_recovered_first_and_once(tmp_path: Path) -> None:
     for number in (1, 2):
         (tmp_path / f"{number:012d}.eml").write_bytes(
             b"Date: Mon, 21 Dec 2026 03:13:04 +0000\nSubject: [LB 1] VRRP Instance V - Entering MASTER state\n"

@@ -1,4 +1,4 @@
-"""Alerts are posted as JSON, in order and once, also after failures of the receiver."""
+"""Alerts are posted as JSON, in order and exactly once, even after failures of the receiver."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def impatience(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Receiver:
-    """Keeps the requests, and answers each with the next of ``answers``, and then with 204."""
+    """Records requests, and replies to each with the next of ``answers``, and then with 204."""
 
     def __init__(self, *answers: bytes) -> None:
         self.answers = list(answers)
@@ -74,7 +74,7 @@ def answer(status: int) -> bytes:
     return f"HTTP/1.1 {status} x\r\nContent-Length: 0\r\n\r\n".encode()
 
 
-def test_an_alert_is_one_request_with_words_for_a_chat_and_parts_for_a_program(tmp_path: Path) -> None:
+def test_alert_is_posted_with_text_and_structured_fields(tmp_path: Path) -> None:
     async def test() -> None:
         receiver = Receiver()
         async with listening(receiver) as url:
@@ -96,7 +96,7 @@ def test_an_alert_is_one_request_with_words_for_a_chat_and_parts_for_a_program(t
     run(test())
 
 
-def test_a_connector_of_teams_that_refuses_with_the_status_200_is_asked_again(tmp_path: Path) -> None:
+def test_teams_connector_error_with_status_200_is_retried(tmp_path: Path) -> None:
     async def test() -> None:
         receiver = Receiver(
             b"HTTP/1.1 200 OK\r\n\r\nMicrosoft Teams endpoint returned HTTP error 429 with ContextId", answer(202)
@@ -112,7 +112,7 @@ def test_a_connector_of_teams_that_refuses_with_the_status_200_is_asked_again(tm
     run(test())
 
 
-def test_a_receiver_gets_the_account_that_is_in_its_url(tmp_path: Path) -> None:
+def test_credentials_in_url_are_sent_as_basic_auth(tmp_path: Path) -> None:
     async def test() -> None:
         receiver = Receiver()
         async with listening(receiver) as url:
@@ -140,35 +140,35 @@ def test_after_failures_alerts_arrive_once_and_in_order(tmp_path: Path) -> None:
     run(test())
 
 
-def test_a_receiver_that_asks_for_a_pause_gets_it(tmp_path: Path) -> None:
+def test_retry_after_is_honoured(tmp_path: Path) -> None:
     async def test() -> None:
         receiver = Receiver(b"HTTP/1.1 429 x\r\nRetry-After: 30\r\nContent-Length: 0\r\n\r\n")
         async with listening(receiver) as url:
             box, log = outbox(tmp_path, url)
             queue(box, Alert("a", ""))
-            await until(lambda: box.machine.attempts, "a refusal")
+            await until(lambda: box.machine.attempts, "a rejection")
             await box.flush(0.0)
-        assert "Webhook alert not sent (status 429): trying again in 30 s, 1 waiting" in log.text
+        assert "Webhook alert not sent (status 429): retrying in 30 s, 1 queued" in log.text
 
     run(test())
 
 
-def test_an_account_that_is_refused_is_not_shown_again_soon(tmp_path: Path) -> None:
+def test_rejected_credentials_are_not_retried_soon(tmp_path: Path) -> None:
     async def test() -> None:
         receiver = Receiver(answer(401), answer(401))
         async with listening(receiver) as url:
             box, log = outbox(tmp_path, url.replace("//", "//me:secret@"))
             queue(box, Alert("a", ""))
-            await until(lambda: box.machine.attempts, "a refusal")
+            await until(lambda: box.machine.attempts, "a rejection")
             await box.flush(1.0)
             assert len(receiver.heads) == 1
-            assert "trying again in 900 s" in log.text
+            assert "retrying in 900 s" in log.text
             assert "secret" not in log.text
 
     run(test())
 
 
-def test_what_would_be_refused_again_is_dropped_alone(tmp_path: Path) -> None:
+def test_permanent_status_drops_only_that_alert(tmp_path: Path) -> None:
     async def test() -> None:
         receiver = Receiver(answer(400))
         async with listening(receiver) as url:
@@ -177,12 +177,12 @@ def test_what_would_be_refused_again_is_dropped_alone(tmp_path: Path) -> None:
             queue(box, Alert("b", ""))
             await until(lambda: box.delivered == 1, "the second")
         assert (receiver.subjects, box.dropped) == (["a", "b"], 1)
-        assert log[:2] == ["Webhook alert dropped: status 400", "webhook alerts are refused, and lost: status 400"]
+        assert log[:2] == ["Webhook alert dropped: status 400", "webhook alerts were rejected and are lost: status 400"]
 
     run(test())
 
 
-def test_alerts_of_a_former_run_are_posted_and_a_damaged_one_is_said(tmp_path: Path) -> None:
+def test_restart_posts_previous_queue_and_reports_corrupt_alert(tmp_path: Path) -> None:
     async def test() -> None:
         before, _ = outbox(tmp_path, "http://127.0.0.1:1/")
         queue(before, Alert("left", ""))
@@ -198,7 +198,7 @@ def test_alerts_of_a_former_run_are_posted_and_a_damaged_one_is_said(tmp_path: P
     run(test())
 
 
-def test_a_receiver_that_does_not_answer_is_given_up_after_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_receiver_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(webhooks, "LIMIT_S", 0.1)
 
     async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -211,7 +211,7 @@ def test_a_receiver_that_does_not_answer_is_given_up_after_a_time(tmp_path: Path
         async with server:
             box, log = outbox(tmp_path, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/")
             queue(box, Alert("a", ""))
-            await until(lambda: "no answer within 0.1 s" in log.text, "the end of the time")
+            await until(lambda: "no response within 0.1 s" in log.text, "the timeout")
             await box.flush(0.0)
 
     run(test())

@@ -1,4 +1,4 @@
-"""Each chat gets its format, and what servers and files say stays text there."""
+"""Each chat service gets its own format, and text from servers or the configuration is never interpreted as markup."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ def card_of(body: bytes) -> Any:
         (GOOGLE_CHAT, {"text"}),
     ],
 )
-def test_the_url_tells_the_format(url: str, keys: set[str]) -> None:
+def test_url_selects_format(url: str, keys: set[str]) -> None:
     assert set(json.loads(posted(url))) == keys
 
 
-def test_teams_gets_subject_and_reason_in_elements_that_read_no_markup() -> None:
+def test_teams_card_uses_elements_without_markup() -> None:
     body = posted(WORKFLOW, HOSTILE)
     card = card_of(body)
     assert (json.loads(body)["type"], card["type"]) == ("message", "AdaptiveCard")
@@ -52,7 +52,7 @@ def test_teams_gets_subject_and_reason_in_elements_that_read_no_markup() -> None
     assert [run["text"] for run in runs] == ["[lb1] web_1_a - DOWN", HOSTILE.replace("{{{", "{ { {")]
 
 
-def test_nothing_calls_people_or_leaves_its_block_in_google_chat() -> None:
+def test_google_chat_text_cannot_mention_users_or_leave_code_block() -> None:
     opening, subject, reason, closing = json.loads(posted(GOOGLE_CHAT, HOSTILE))["text"].splitlines()
     assert (opening, subject, closing) == ("```", "[lb1] web_1_a - DOWN", "```")
     assert "users/all" in reason
@@ -61,17 +61,17 @@ def test_nothing_calls_people_or_leaves_its_block_in_google_chat() -> None:
 
 @pytest.mark.parametrize("character", ["x", "\x01", "\N{FIRE}", '"'])
 @pytest.mark.parametrize("url", [CONNECTOR, GOOGLE_CHAT])
-def test_a_thousand_long_alerts_fit_into_one_message(url: str, character: str) -> None:
+def test_thousand_long_alerts_fit_into_one_message(url: str, character: str) -> None:
     body = posted(url, character * 5000, character * 5000, 1000)
     assert len(body) < 28_000
     assert f"and {1000 - MOST_SHOWN} more".encode() in body
 
 
-def test_a_workflow_of_ones_own_gets_every_alert() -> None:
+def test_custom_workflow_gets_every_alert() -> None:
     assert len(json.loads(posted(WORKFLOW, count=1000))["alerts"]) == 1000
 
 
-def test_slack_gets_its_escapes_and_programs_get_the_words_as_they_are() -> None:
+def test_text_is_escaped_for_slack_but_not_for_generic_receivers() -> None:
     subject = "<!channel> & <https://a.example|here>"
     slack = json.loads(posted("https://hooks.slack.com/services/T01/B02/x", subject=subject))
     assert (slack["text"], slack["mrkdwn"]) == ("[lb1] &lt;!channel&gt; &amp; &lt;https://a.example|here&gt;", False)

@@ -1,4 +1,4 @@
-"""Virtual routers for the tests, in the states they need."""
+"""Helpers that build virtual routers in each state."""
 
 from relevo.fsm.events import Log
 from relevo.fsm.faults import Fault, FaultKind
@@ -26,7 +26,7 @@ def heard(priority, source=HIGH, *, interval=1.0, addresses=(VIP,), version=2):
 
 
 def failing(*causes):
-    """The faults of these names, which are their texts too; without names, the end of all."""
+    """Return the input that sets faults with these subjects; without arguments it clears all faults."""
     return SetFaults(tuple(Fault(FaultKind.SOCKET, cause) for cause in causes))
 
 
@@ -50,7 +50,7 @@ def fault(**changes):
 
 
 def handing_over(**changes):
-    """A router that hands over at 0."""
+    """A router that began a planned failover at 0 s."""
     machine = master(**changes)
     machine.receive(HandOver(), 0.0)
     return machine
@@ -73,7 +73,7 @@ REACH = {
 
 
 def acts(effects):
-    """The effects without the log lines."""
+    """Return the effects without the log lines."""
     return [effect for effect in effects if not isinstance(effect, Log)]
 
 

@@ -22,7 +22,7 @@ def press(now):
 TABLE = {(Light.RED, Event.PRESS): Rule(press, (Light.GREEN, Light.RED))}
 
 
-def test_timers_give_the_earliest_deadline():
+def test_timers_return_earliest_deadline():
     timers = Timers()
     assert timers.deadline() is None
     timers.set("late", 9.0)
@@ -41,7 +41,7 @@ def test_setting_a_timer_again_moves_it():
     assert timers.deadline() is None
 
 
-def test_due_timers_come_in_the_order_of_their_deadlines():
+def test_due_timers_fire_in_deadline_order():
     timers = Timers()
     for name, at in (("c", 3.0), ("a", 1.0), ("b", 2.0), ("later", 8.0)):
         timers.set(name, at)
@@ -59,11 +59,11 @@ def test_cancelled_timers_do_not_fire_and_cancelling_an_unset_one_is_allowed():
     assert timers.pop_due(100.0) is None
 
 
-def test_an_absent_pair_is_a_programming_error_that_names_machine_state_and_symbol():
+def test_missing_transition_raises_with_name_state_and_symbol():
     assert find_rule(TABLE, Light.RED, Event.PRESS, "lamp").action is press
     with pytest.raises(ImpossibleTransition, match=r"lamp: no transition from Light.GREEN on Event.PRESS"):
         find_rule(TABLE, Light.GREEN, Event.PRESS, "lamp")
 
 
-def test_the_diagram_has_an_arrow_for_each_change_of_state():
+def test_diagram_has_an_arrow_for_each_state_change():
     assert diagram(TABLE, "Lamp") == "---\ntitle: Lamp\n---\nstateDiagram-v2\n    RED --> GREEN: press\n"

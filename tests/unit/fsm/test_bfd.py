@@ -1,4 +1,4 @@
-"""One end of a BFD session, and two of them on a wire that loses packets (RFC 5880 §6)."""
+"""One end of a BFD session, and two ends on a lossy link (RFC 5880 §6)."""
 
 import random
 from heapq import heappop, heappush
@@ -52,11 +52,11 @@ def feed(machine, symbol):
     return machine.stop(1.0) if symbol is Symbol.STOP else machine.receive(packet(STATES[symbol]), 1.0)
 
 
-def test_the_table_is_sound():
+def test_transition_table_is_consistent():
     assert_sound(BfdMachine, {DOWN}, SessionState)
 
 
-def test_every_pair_of_the_table_is_walked(monkeypatch):
+def test_every_transition_is_exercised(monkeypatch):
     walk(monkeypatch, BfdMachine, REACH, feed)
 
 
@@ -68,14 +68,14 @@ def verdicts(effects):
     return [(effect.up, effect.reason) for effect in effects if isinstance(effect, Verdict)]
 
 
-def test_a_session_comes_up_with_three_packets_and_then_sends_often():
+def test_three_way_handshake_brings_session_up_and_shortens_interval():
     machine = fresh()
     (first,) = sent(machine.expire(0.0))
     assert (first.state, first.yours, first.desired_min_tx_s) == (DOWN, 0, 1.0)
     (second,) = sent(machine.receive(packet(DOWN), 0.1))
     assert (second.state, second.yours) == (INIT, 9)
     effects = machine.receive(packet(INIT), 0.2)
-    assert verdicts(effects) == [(True, "the neighbour hears this end")]
+    assert verdicts(effects) == [(True, "the neighbour confirmed the session")]
     (third,) = sent(effects)
     assert (third.state, third.desired_min_tx_s, third.poll) == (UP, 0.01, True)
     assert machine.deadline() == pytest.approx(0.2 + 0.01 * 0.875)
@@ -86,7 +86,7 @@ def test_a_session_comes_up_with_three_packets_and_then_sends_often():
     assert not quiet.poll
 
 
-def test_a_neighbour_that_is_silent_is_lost_after_its_multiplier():
+def test_session_goes_down_after_detection_time():
     machine = reached(DOWN, INIT)
     machine.receive(packet(UP, multiplier=4, desired_min_tx_s=0.02), 1.0)
     lost = []
@@ -96,12 +96,12 @@ def test_a_neighbour_that_is_silent_is_lost_after_its_multiplier():
     assert (sent(lost)[-1].state, sent(lost)[-1].diagnostic) == (DOWN, Diagnostic.EXPIRED)
 
 
-def test_a_poll_is_answered_at_once():
+def test_poll_is_answered_immediately():
     (answer,) = sent(reached(DOWN, INIT).receive(packet(UP, poll=True), 1.0))
     assert (answer.final, answer.poll) == (True, False)
 
 
-def test_a_session_that_does_not_come_up_counts_as_down_after_a_while():
+def test_session_that_never_comes_up_is_reported_down():
     machine = fresh()
     found = []
     while machine.deadline() <= 3.0:
@@ -109,26 +109,26 @@ def test_a_session_that_does_not_come_up_counts_as_down_after_a_while():
     assert verdicts(found) == [(False, "no packet received")]
 
 
-def test_a_passive_end_waits_for_its_neighbour():
+def test_passive_end_waits_for_neighbour():
     machine = fresh(passive=True)
     assert machine.deadline() == 3.0
     assert sent(machine.receive(packet(DOWN, yours=0), 0.5))[0].state is INIT
 
 
-def test_an_end_that_is_passive_no_more_begins_to_send():
+def test_disabling_passive_starts_sending():
     machine = fresh(passive=True)
     machine.reconfigure(fresh().session, 1.0)
     assert sent(machine.expire(1.0))
 
 
-def test_a_neighbour_that_wants_no_packets_gets_none():
+def test_zero_min_rx_stops_periodic_packets():
     machine = reached(DOWN, INIT)
     machine.receive(packet(UP, required_min_rx_s=0.0), 1.0)
     machine.expire(machine.deadline())
     assert not sent(machine.expire(1.02))
 
 
-def test_a_longer_interval_counts_when_the_neighbour_knows_of_it():
+def test_longer_tx_interval_applies_after_poll_sequence():
     machine = reached(DOWN, INIT)
     machine.receive(packet(UP, final=True), 1.0)
     machine.reconfigure(msgspec.structs.replace(SESSION, min_tx_s=0.1), 1.0)
@@ -140,7 +140,7 @@ def test_a_longer_interval_counts_when_the_neighbour_knows_of_it():
     assert machine._timers.get(Symbol.TRANSMIT_TIMER) > 1.09
 
 
-def test_a_shorter_detection_time_counts_when_the_neighbour_sends_more_often():
+def test_shorter_detection_time_applies_after_poll_sequence():
     machine = reached(DOWN, INIT, min_rx_s=1.0)
     machine.receive(packet(UP, final=True), 1.0)
     machine.reconfigure(msgspec.structs.replace(SESSION, min_rx_s=0.01), 1.0)
@@ -149,7 +149,7 @@ def test_a_shorter_detection_time_counts_when_the_neighbour_sends_more_often():
     assert machine.detection_s == pytest.approx(0.03)
 
 
-def test_a_neighbour_that_wants_packets_more_often_gets_the_next_one_soon():
+def test_shorter_remote_min_rx_brings_next_packet_forward():
     machine = reached(DOWN, INIT)
     machine.receive(packet(UP, final=True, required_min_rx_s=1.0), 1.0)
     machine.expire(1.0)
@@ -158,7 +158,7 @@ def test_a_neighbour_that_wants_packets_more_often_gets_the_next_one_soon():
     assert machine._timers.get(Symbol.TRANSMIT_TIMER) <= 1.11
 
 
-def test_a_neighbour_that_wants_packets_more_often_gets_the_next_one_no_later():
+def test_shorter_remote_min_rx_never_delays_next_packet():
     machine = reached(DOWN, INIT)
     machine.receive(packet(UP, final=True, required_min_rx_s=1.0), 1.0)
     machine.expire(1.0)
@@ -167,7 +167,7 @@ def test_a_neighbour_that_wants_packets_more_often_gets_the_next_one_no_later():
     assert machine._timers.get(Symbol.TRANSMIT_TIMER) == due
 
 
-def test_a_session_comes_up_with_the_detection_time_that_a_reload_gave_it_before():
+def test_reload_before_session_is_up_sets_detection_time():
     machine = fresh(min_rx_s=1.0)
     machine.reconfigure(msgspec.structs.replace(SESSION, min_rx_s=0.01), 0.0)
     machine.receive(packet(DOWN), 0.1)
@@ -175,13 +175,13 @@ def test_a_session_comes_up_with_the_detection_time_that_a_reload_gave_it_before
     assert machine.detection_s == pytest.approx(0.03)
 
 
-def test_a_stop_says_that_it_is_on_purpose():
+def test_stop_sends_admin_down():
     (last,) = sent(reached(DOWN, INIT).stop(1.0))
     assert (last.state, last.diagnostic) == (ADMIN_DOWN, Diagnostic.ADMIN_DOWN)
 
 
 class Wire:
-    """Two ends; each packet takes a millisecond, and ``lost`` says which are lost."""
+    """A link between two ends. Each packet takes a millisecond, and is dropped with probability ``loss``."""
 
     def __init__(self, seed, loss):
         self.draw = random.Random(seed)
@@ -212,7 +212,7 @@ class Wire:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_two_ends_find_each_other_notice_a_cut_and_find_each_other_again(seed):
+def test_two_ends_come_up_detect_link_failure_and_recover(seed):
     wire = Wire(seed, loss=0.05)
     wire.run(8.0)
     assert [end.state for end in wire.ends] == [UP, UP]
@@ -222,6 +222,6 @@ def test_two_ends_find_each_other_notice_a_cut_and_find_each_other_again(seed):
     for found in wire.verdicts:
         (at, up), *more = found
         assert (up, more) == (False, [])
-        assert 8.0 < at < 8.0 + 3 * 0.01 + 0.012, "three intervals, and the packet that was on its way"
+        assert 8.0 < at < 8.0 + 3 * 0.01 + 0.012, "three intervals, plus the packet in flight"
     wire.run(18.0)
     assert [end.state for end in wire.ends] == [UP, UP]

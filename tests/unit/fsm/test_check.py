@@ -18,7 +18,7 @@ def timing(*, retry=2, alpha=False):
 
 
 def probe(machine, result, now):
-    """Let the probe run at ``now`` and end at once."""
+    """Run a probe that starts and finishes at ``now``."""
     assert machine.expire(now) == [Probe()]
     assert machine.deadline() is None, "no second probe while one runs"
     return machine.receive(result, now)
@@ -47,26 +47,26 @@ def feed(machine, symbol):
     return machine.receive({Symbol.PASSED: PASSED, Symbol.FAILED: REFUSED, Symbol.NOT_ASKED: NO_PORT}[symbol], 50.0)
 
 
-def test_the_table_is_sound():
+def test_transition_table_is_consistent():
     assert_sound(CheckMachine, {State.UNPROVEN_UP, State.UNPROVEN_DOWN}, State)
 
 
-def test_every_pair_of_the_table_is_walked(monkeypatch):
+def test_every_transition_is_exercised(monkeypatch):
     walk(monkeypatch, CheckMachine, REACH, feed)
 
 
-def test_a_node_that_is_cut_off_asks_again_soon():
+def test_local_network_failure_is_retried_after_a_second():
     cut_off = Result(Failure.UNREACHABLE, "Network is unreachable", local=True)
     machine = after(PASSED, *[cut_off] * 3)
     assert (machine.state, machine.deadline()) == (State.DOWN, 10 + 3 + 3 + 1)
     probe(machine, cut_off, machine.deadline())
     assert machine.deadline() == 18
     probe(machine, REFUSED, machine.deadline())
-    assert machine.deadline() == 28, "the server says so itself"
+    assert machine.deadline() == 28, "a failure at the server uses delay_loop"
 
 
 @pytest.mark.parametrize("state", State)
-def test_a_probe_that_could_not_be_made_changes_nothing_and_is_made_again_soon(state):
+def test_probe_not_run_changes_nothing_and_is_retried_soon(state):
     machine = REACH[state]()
     known = (machine.state, machine.failures, machine.last)
     for now in range(50, 55):
@@ -86,7 +86,7 @@ def test_the_first_probe_starts_at_the_given_time():
     assert machine.expire(4.5) == [Probe()]
 
 
-def test_without_alpha_one_failed_first_check_takes_the_server_out():
+def test_without_alpha_first_failure_marks_server_down():
     machine = CheckMachine(timing(retry=5), 0.0)
     assert machine.up
     assert probe(machine, REFUSED, 0.0) == [Verdict(False, because(WHY))]
@@ -100,7 +100,7 @@ def test_without_alpha_a_first_success_changes_nothing():
     assert (machine.state, machine.deadline()) == (State.UP, 10.0)
 
 
-def test_with_alpha_a_server_is_out_until_it_succeeds():
+def test_with_alpha_server_is_down_until_first_success():
     machine = CheckMachine(timing(alpha=True), 0.0)
     assert not machine.up
     assert probe(machine, REFUSED, 0.0) == [Verdict(False, because(WHY))]
@@ -109,7 +109,7 @@ def test_with_alpha_a_server_is_out_until_it_succeeds():
     assert machine.up
 
 
-def test_in_service_retry_plus_one_failures_spaced_by_delay_before_retry_take_it_out():
+def test_server_goes_down_after_retries_spaced_by_delay_before_retry():
     machine = after(PASSED, retry=2)
     assert probe(machine, REFUSED, 10.0) == [FailureNoted(1, because(WHY))]
     assert machine.deadline() == 13.0
@@ -121,41 +121,41 @@ def test_in_service_retry_plus_one_failures_spaced_by_delay_before_retry_take_it
     assert machine.failures == 3
 
 
-def test_with_retry_0_a_single_failure_takes_it_out():
+def test_with_retry_0_single_failure_marks_server_down():
     machine = after(PASSED, retry=0)
     assert probe(machine, REFUSED, 10.0) == [Verdict(False, because(WHY))]
 
 
-def test_a_success_between_failures_starts_the_count_again():
+def test_success_resets_failure_count():
     machine = after(PASSED, REFUSED, REFUSED, PASSED)
     assert machine.failures == 0
     assert probe(machine, REFUSED, 50.0) == [FailureNoted(1, because(WHY))]
 
 
-def test_one_success_brings_it_back_and_the_loop_delay_holds():
+def test_one_success_marks_server_up_and_uses_delay_loop():
     machine = after(REFUSED, REFUSED)
     assert probe(machine, PASSED, 20.0) == [Verdict(True, because(""))]
     assert (machine.state, machine.deadline(), machine.failures) == (State.UP, 30.0, 0)
 
 
-def test_failures_while_down_are_noted_and_counted():
+def test_failures_while_down_are_reported_and_counted():
     machine = after(REFUSED)
     assert probe(machine, REFUSED, 10.0) == [FailureNoted(2, because(WHY))]
     assert machine.deadline() == 20.0
 
 
 @pytest.mark.parametrize(("up", "state"), [(True, State.UP), (False, State.DOWN)])
-def test_a_verdict_known_from_before_a_reload_holds(up, state):
+def test_status_is_kept_across_reload(up, state):
     assert CheckMachine(timing(), 0.0, up=up).state is state
     assert CheckMachine(timing(alpha=True), 0.0, up=up).state is state
 
 
-def test_a_server_known_up_gets_its_retries_at_once():
+def test_retries_apply_immediately_to_status_kept_across_reload():
     machine = CheckMachine(timing(), 0.0, up=True)
     assert probe(machine, REFUSED, 0.0) == [FailureNoted(1, because(WHY))]
 
 
-def test_since_is_the_time_of_the_last_change_of_verdict():
+def test_since_is_time_of_last_status_change():
     machine = after(PASSED, PASSED)
     assert machine.since == 0.0
     for now in (20.0, 23.0, 26.0, 36.0):
@@ -177,13 +177,13 @@ def test_a_result_formats_its_failure(result, passed, reason):
     assert (result.passed, str(result.reason or "")) == (passed, reason)
 
 
-def test_a_machine_without_a_result_yet_says_so():
+def test_reason_before_first_result_is_not_checked():
     machine = CheckMachine(timing(), 0.0)
     assert str(machine._reason()) == "not checked yet"
 
 
 @given(st.booleans(), st.integers(0, 4), st.lists(st.booleans(), max_size=40))
-def test_the_verdict_is_what_the_last_results_say(alpha, retry, outcomes):
+def test_status_matches_model_for_random_results(alpha, retry, outcomes):
     machine = CheckMachine(timing(alpha=alpha, retry=retry), 0.0)
     up, row, proven = not alpha, 0, False
     for good in outcomes:

@@ -1,4 +1,4 @@
-"""Beats between two directors: which count, when one is lost, and what is said of a way that fails."""
+"""Heartbeats between two nodes: which are accepted, when a peer is lost, and which problem a failing path raises."""
 
 import msgspec
 import pytest
@@ -14,7 +14,7 @@ MASTER = (Stance(1, A, 150, master=True),)
 
 
 class Pair:
-    """Two machines whose clocks differ by a day. ``heard`` is what b has told its node."""
+    """Two state machines whose clocks differ by a day. ``heard`` holds the status changes that b reported."""
 
     def __init__(self, key_of_a=KEY):
         self.now, self.heard, self.sent_by_a, self._under_way = 0.0, [], [], []
@@ -22,7 +22,7 @@ class Pair:
         self.a.say(MASTER, 86_400.0)
 
     def run(self, seconds, *, to_b=0.0, to_a=0.0):
-        """Carry beats with these delays; ``None`` loses them."""
+        """Deliver heartbeats with these delays; ``None`` drops them."""
         for _ in range(round(seconds / 0.002)):
             self.now += 0.002
             for effect in self.a.expire(self.now + 86_400):
@@ -43,14 +43,14 @@ class Pair:
         return self
 
     def said(self, **delays):
-        """Return what b says of a after three seconds with its hellos."""
+        """Return the reasons of the problems that b raises after three seconds of hellos from a."""
         for _ in range(3):
             assert self.b.hear_hello(A, self.now) == []
             self.run(1.0, **delays)
         return [condition.why.kind for condition in self.b.hear_hello(A, self.now)]
 
 
-def test_directors_meet_at_once_and_the_node_hears_of_changes_alone():
+def test_peers_connect_immediately_and_only_changes_are_reported():
     pair = Pair().run(0.03)
     assert pair.heard[-1] == Heard(A, Hearing.HEARD, True, MASTER)
     pair.heard.clear()
@@ -58,20 +58,20 @@ def test_directors_meet_at_once_and_the_node_hears_of_changes_alone():
     assert len(pair.sent_by_a) < 35
 
 
-def test_a_silent_director_is_doubted_and_then_lost():
+def test_silent_peer_is_doubted_and_then_lost():
     pair = Pair().run(1.0)
     assert pair.run(0.3, to_b=None).heard[-1].hearing is Hearing.DOUBTED
     assert pair.run(0.16, to_b=None).heard[-1].hearing is Hearing.LOST
     assert pair.heard[-1].stances == MASTER
 
 
-def test_the_time_in_which_this_node_stood_still_is_no_silence():
+def test_local_stall_does_not_mark_peer_lost():
     pair = Pair().run(1.0)
     pair.now += 60.0
     assert pair.run(0.06, to_b=None).heard[-1].hearing is Hearing.HEARD
 
 
-def test_replayed_beats_keep_no_dead_director_alive():
+def test_replayed_heartbeats_do_not_keep_dead_peer_alive():
     pair = Pair().run(2.0)
     for payload in list(pair.sent_by_a):
         pair.heard += pair.b.receive(A, payload, pair.now)
@@ -79,7 +79,7 @@ def test_replayed_beats_keep_no_dead_director_alive():
     assert pair.heard[-1].hearing is Hearing.LOST
 
 
-def test_a_beat_that_a_newer_one_has_overtaken_does_not_count():
+def test_reordered_heartbeat_is_ignored():
     pair = Pair().run(1.0)
     older = pair.sent_by_a[-1]
     pair.a.say((), pair.now + 86_400)
@@ -87,58 +87,58 @@ def test_a_beat_that_a_newer_one_has_overtaken_does_not_count():
     assert pair.b.receive(A, older, pair.now) == []
 
 
-def test_beats_of_a_former_run_do_not_count():
+def test_heartbeats_of_previous_run_are_ignored():
     pair = Pair().run(1.0)
     restarted = Heartbeat(B, [A], KEY, 0.5, 0.0)
     assert not [heard for payload in pair.sent_by_a for heard in restarted.receive(A, payload, pair.now)]
 
 
-def test_a_director_that_restarts_with_a_lower_clock_is_heard_again_before_it_is_doubted():
+def test_peer_restarted_with_lower_clock_is_accepted_before_it_is_doubted():
     pair = Pair().run(1.0)
     pair.a = Heartbeat(A, [B], KEY, 0.1, pair.now + 86_400)
     assert pair.run(0.5).heard[-1] == Heard(A, Hearing.HEARD, True)
     assert all(heard.hearing is Hearing.HEARD for heard in pair.heard)
 
 
-def test_beats_go_on_counting_while_none_gets_back():
+def test_heartbeats_are_accepted_while_return_path_is_blocked():
     pair = Pair().run(1.0).run(0.5, to_a=None)
     assert (pair.said(to_a=None), pair.heard[-1]) == (["beats_not_taken"], Heard(A, Hearing.HEARD, False, MASTER))
 
 
-def test_late_beats_do_not_count_and_are_named():
+def test_late_heartbeats_are_rejected_and_reported():
     pair = Pair().run(1.0).run(0.5, to_b=0.3)
     assert (pair.said(to_b=0.3), pair.heard[-1].hearing) == (["beats_late"], Hearing.LOST)
 
 
 @pytest.mark.parametrize("key", [b"o" * 32, b""])
-def test_beats_with_another_key_or_none_do_not_count(key):
+def test_heartbeats_with_wrong_or_no_key_are_rejected(key):
     pair = Pair(key)
     assert (pair.said(), pair.heard) == (["beats_missing"], [])
 
 
-def test_a_beat_is_no_hello():
+def test_heartbeat_is_not_accepted_as_hello():
     assert signed_hello.decode(Pair().run(0.01).sent_by_a[0], KEY, A, B) == "another key"
 
 
 @given(st.floats(), st.floats(), st.floats(0, 1e9) | st.floats(2e11, allow_nan=False))
-def test_without_a_key_a_forger_must_still_know_the_clock(clock, age_s, echo):
+def test_without_key_forged_heartbeat_still_needs_correct_echo(clock, age_s, echo):
     forged = heartbeat.encode(Beat(clock, echo, age_s, True, False, MASTER), b"", A, B)
     assert Heartbeat(B, [A], b"", 0.1, 0.0).receive(A, forged, 5.0) == []
 
 
 @pytest.mark.parametrize("stance", [Stance(1, "lb1", 100), Stance(1, A, 256), Stance(1, A, 100, follows="\n")])
-def test_a_beat_with_nonsense_does_not_count(stance):
+def test_heartbeat_with_invalid_status_is_rejected(stance):
     pair = Pair()
     pair.a.say((stance,), 86_400.0)
     assert pair.run(0.3).heard == []
 
 
 @given(st.binary(max_size=80))
-def test_any_bytes_are_refused_without_an_error(body):
+def test_arbitrary_bytes_are_rejected_without_exception(body):
     assert Heartbeat(B, [A], b"", 0.1, 0.0).receive(A, bytes(32) + body, 5.0) == []
 
 
-def test_a_beat_of_a_later_release_is_read():
+def test_heartbeat_with_extra_fields_of_later_release_is_decoded():
     body = msgspec.msgpack.encode([1.0, 2.0, 0.0, True, False, [[1, A, 150, True, False, "", None, None, "", "new"]], "new"])
     message = signed_hello.seal(body, KEY, A, f"{B}:{heartbeat.PORT}")
     assert heartbeat.decode(message, KEY, A, B) == Beat(1.0, 2.0, 0.0, True, False, MASTER)

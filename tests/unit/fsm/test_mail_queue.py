@@ -44,22 +44,22 @@ def feed(machine, symbol):
     return force(machine, symbol) if symbol is Symbol.RETRY else machine.receive(INPUTS[symbol], 0.0)
 
 
-def test_the_table_is_sound():
+def test_transition_table_is_consistent():
     assert_sound(MailQueueMachine, {State.IDLE}, State)
 
 
-def test_every_pair_of_the_table_is_walked(monkeypatch):
+def test_every_transition_is_exercised(monkeypatch):
     walk(monkeypatch, MailQueueMachine, REACH, feed)
 
 
-def test_a_mail_leaves_at_once_when_nothing_is_under_way():
+def test_idle_queue_sends_immediately():
     machine = MailQueueMachine()
     assert machine.receive(Queued(1), 0.0) == [Deliver((1,))]
     assert machine.receive(Sent(1), 1.0) == [Forget((1,), True)]
     assert (machine.state, len(machine), machine.deadline()) == (State.IDLE, 0, None)
 
 
-def test_mails_leave_in_the_order_in_which_they_were_queued():
+def test_alerts_are_sent_in_queue_order():
     machine = queue(Queued(1))
     assert machine.receive(Queued(2), 0.0) == []
     assert machine.receive(Queued(3), 0.0) == []
@@ -67,7 +67,7 @@ def test_mails_leave_in_the_order_in_which_they_were_queued():
     assert machine.receive(Sent(2), 2.0) == [Forget((2,), True), Deliver((3,))]
 
 
-def test_a_mail_that_cannot_be_delivered_delays_the_others():
+def test_undeliverable_alert_delays_the_others():
     machine = queue(Queued(1), Queued(2))
     assert machine.receive(Failed(1, "timeout"), 10.0) == [Postponed(1, 2.0, "timeout")]
     assert machine.receive(Queued(3), 11.0) == []
@@ -76,7 +76,7 @@ def test_a_mail_that_cannot_be_delivered_delays_the_others():
     assert machine.expire(12.0) == [Deliver((1,))]
 
 
-def test_the_delay_doubles_up_to_a_minute():
+def test_backoff_doubles_up_to_a_minute():
     machine, now, delays = queue(Queued(1)), 0.0, []
     for _ in range(8):
         [postponed] = machine.receive(Failed(1, "timeout"), now)
@@ -86,7 +86,7 @@ def test_the_delay_doubles_up_to_a_minute():
     assert delays == [2.0, 4.0, 8.0, 16.0, 32.0, 60.0, 60.0, 60.0]
 
 
-def test_a_delivery_starts_the_back_off_again():
+def test_delivery_resets_backoff():
     machine = queue(Queued(1), Queued(2), Failed(1, "timeout"))
     machine.expire(2.0)
     assert machine.last_error == "timeout"
@@ -95,28 +95,28 @@ def test_a_delivery_starts_the_back_off_again():
     assert machine.receive(Failed(2, "reset"), 4.0) == [Postponed(2, 2.0, "reset")]
 
 
-def test_a_permanent_refusal_drops_that_mail_alone():
+def test_permanent_rejection_drops_only_that_alert():
     machine = queue(Queued(1), Queued(2))
     answer = Failed(1, "550 no such user", permanent=True)
     assert machine.receive(answer, 0.0) == [Forget((1,), False, "550 no such user"), Deliver((2,))]
     assert machine.last_error == "550 no such user"
 
 
-def test_a_queue_whose_last_mail_is_refused_is_idle():
+def test_queue_is_idle_after_last_alert_is_rejected():
     machine = queue(Queued(1), Failed(1, "550", permanent=True))
     assert machine.state is State.IDLE
 
 
-def test_beyond_the_limit_the_newest_mails_are_refused_and_counted(monkeypatch):
+def test_newest_alerts_are_dropped_and_counted_when_queue_is_full(monkeypatch):
     monkeypatch.setattr(mail_queue, "MAX_QUEUED", 2)
     machine = queue(Queued(1), Queued(2))
-    assert machine.receive(Queued(3), 0.0) == [Forget((3,), False, "more than 2 mails are waiting")]
+    assert machine.receive(Queued(3), 0.0) == [Forget((3,), False, "the queue is full (2 alerts)")]
     assert (machine.refused, len(machine)) == (1, 2)
     machine.receive(Sent(1), 0.0)
     assert machine.receive(Queued(4), 0.0) == []
 
 
-def test_many_that_wait_leave_together_and_one_by_one_if_that_is_refused():
+def test_backlog_is_batched_and_sent_singly_if_batch_is_rejected():
     machine = queue(*map(Queued, range(1, 13)))
     rest = tuple(range(2, 13))
     assert machine.receive(Sent(1), 1.0) == [Forget((1,), True), Deliver(rest)]
@@ -129,13 +129,13 @@ def test_many_that_wait_leave_together_and_one_by_one_if_that_is_refused():
     assert machine.receive(Sent(13), 5.0) == [Forget((13,), True)]
 
 
-def test_one_mail_has_a_thousand_alerts_at_the_most():
+def test_batch_has_at_most_a_thousand_alerts():
     machine = queue(*map(Queued, range(1, 2000)))
     (_, together) = machine.receive(Sent(1), 1.0)
     assert len(together.numbers) == 1000
 
 
-def test_after_a_mail_about_many_others_gather_for_the_next_one():
+def test_alerts_accumulate_during_pause_after_batch():
     machine = queue(*map(Queued, range(1, 13)), Sent(1))
     assert machine.receive(Sent(2), 1.0) == [Forget(tuple(range(2, 13)), True), Gathering(mail_queue.GATHER_S)]
     for number in range(13, 113):
@@ -146,7 +146,7 @@ def test_after_a_mail_about_many_others_gather_for_the_next_one():
     assert machine.receive(Queued(113), 9.0) == [Deliver((113,))]
 
 
-def test_one_that_is_hurried_waits_for_no_more():
+def test_flush_skips_pause_after_batch():
     machine = queue(*map(Queued, range(1, 13)), Sent(1))
     machine.hurried = True
     assert machine.receive(Queued(13), 1.0) == []
@@ -158,11 +158,11 @@ def test_an_unexpected_outcome_is_a_programming_error():
         MailQueueMachine().receive(Sent(1), 0.0)
 
 
-def test_an_input_of_no_known_kind_is_no_input():
+def test_unknown_input_is_ignored():
     assert not MailQueueMachine().receive(object(), 0.0)
 
 
-def test_a_mail_server_may_be_away_for_days():
+def test_backoff_does_not_overflow_after_days():
     machine, now = queue(Queued(1)), 0.0
     for _ in range(3000):
         [postponed] = machine.receive(Failed(1, "timeout"), now)
@@ -172,7 +172,7 @@ def test_a_mail_server_may_be_away_for_days():
 
 
 @given(st.lists(st.sampled_from(("queue", "queue", "queue", "sent", "failed", "rejected", "wait")), max_size=200))
-def test_every_mail_is_forgotten_once_in_order_and_never_two_are_under_way(steps):
+def test_every_alert_is_dequeued_once_in_order_with_one_delivery_at_a_time(steps):
     machine, now, queued, forgotten, under_way = MailQueueMachine(), 0.0, 0, [], []
     for step in steps:
         effects = []

@@ -42,7 +42,7 @@ def turn(machine, number, up, *, check=TCP, now=1.0, reason="timeout"):
 
 
 def news(effects):
-    """Effects without the lines that say the same as an event; ``test_balancer`` has those."""
+    """Return the effects without the log lines that duplicate an event; ``test_balancer`` covers those."""
     return [
         effect for effect in effects if not isinstance(effect, Log) or re.match("Changing weight|.* sorry server", effect.text)
     ]
@@ -71,7 +71,7 @@ def weights(machine):
 
 
 def feed(machine, symbol):
-    """Let one server after the other change until the live weight gives the symbol."""
+    """Change one server after the other until the live weight yields the symbol."""
     live = {Symbol.ENOUGH: 3, Symbol.BETWEEN: 2, Symbol.TOO_LITTLE: 0}[symbol]
     if machine.state is State.DOWN:
         turn(machine, 5, True)
@@ -83,15 +83,15 @@ def feed(machine, symbol):
 REACH = {State.UP: four, State.DOWN: lambda: four(down=(1, 2, 3, 4, 5))}
 
 
-def test_the_table_is_sound():
+def test_transition_table_is_consistent():
     assert_sound(PoolMachine, {State.UP}, State)
 
 
-def test_every_pair_of_the_table_is_walked(monkeypatch):
+def test_every_transition_is_exercised(monkeypatch):
     walk(monkeypatch, PoolMachine, REACH, feed)
 
 
-def test_nothing_happens_by_time_alone():
+def test_pool_has_no_timers_without_slow_start():
     assert four().deadline() is None
     assert four().expire(1e9) == []
 
@@ -111,8 +111,8 @@ def test_nothing_happens_by_time_alone():
         ((), 4, 1, State.DOWN),
     ],
 )
-def test_the_hysteresis_counts_at_the_start_too(down, quorum, hysteresis, state):
-    """As in keepalived (update_quorum_state): ``tests/interop/test_pools_vs_keepalived.py`` has found it."""
+def test_hysteresis_applies_at_startup(down, quorum, hysteresis, state):
+    """As in keepalived (update_quorum_state); see ``tests/interop/test_pools_vs_keepalived.py``."""
     servers = [server(n) for n in range(1, 5)]
     machine = PoolMachine(service(*servers, quorum=quorum, hysteresis=hysteresis), 0.0, [(at(n), TCP, "") for n in down])
     assert machine.state is state
@@ -122,11 +122,11 @@ def test_a_pool_without_servers_is_down():
     assert PoolMachine(service(sorry_server=SORRY), 0.0).uses_sorry
 
 
-def test_a_pool_of_weight_0_only_is_down():
+def test_pool_with_only_weight_0_is_down():
     assert PoolMachine(service(server(1, 0), quorum=1), 0.0).state is State.DOWN
 
 
-def test_a_verdict_on_a_removed_server_is_ignored():
+def test_initial_failure_of_unknown_server_is_ignored():
     machine = PoolMachine(service(server(1)), 0.0, [(at(9), TCP, "timeout")])
     assert machine.state is State.UP
 
@@ -153,7 +153,7 @@ def test_losing_the_last_server_reports_changes_in_order():
     assert machine.since == machine.servers[at(1)].since == 7.0
 
 
-def test_a_server_that_returns_reports_changes_in_order():
+def test_returning_server_reports_changes_in_order():
     machine = PoolMachine(service(server(1), sorry_server=SORRY), 0.0, [(at(1), TCP, "")])
     effects = turn(machine, 1, True)
     assert effects == [turned(1, True, TCP, because("")), quorum(True, 1), sorry(SORRY, False)]
@@ -171,30 +171,30 @@ def test_a_server_with_several_checks_is_up_when_all_are():
     assert turn(machine, 1, True, check=OTHER) == [turned(1, True, OTHER, because(""))]
 
 
-def test_a_second_failing_check_of_a_server_does_not_move_the_quorum():
+def test_second_failing_check_does_not_change_quorum():
     machine = PoolMachine(service(server(1)), 0.0)
     turn(machine, 1, False, check=TCP)
     assert turn(machine, 1, False, check=OTHER) == [changed(1, False, OTHER, because("timeout"))]
 
 
-def test_a_server_that_was_in_service_is_not_found_down_by_a_second_check():
+def test_second_failing_check_is_not_a_transition():
     machine = four(down=(1,))
     turn(machine, 1, True)
     turn(machine, 1, False)
     assert turn(machine, 1, False, check=OTHER) == [changed(1, False, OTHER, because("timeout"))]
 
 
-def test_since_is_kept_while_a_server_does_not_move():
+def test_since_is_kept_while_server_state_is_unchanged():
     machine = PoolMachine(service(server(1)), 0.0)
     turn(machine, 1, False, check=TCP, now=2.0)
     turn(machine, 1, False, check=OTHER, now=3.0)
     assert machine.servers[at(1)].since == 2.0
 
 
-# -- what the plane should hold ---------------------------------------------------------------------------------------
+# -- data plane entries ------- ---------------------------------------------------------------------------------------
 
 
-def test_the_service_is_passed_to_the_plane_as_declared():
+def test_service_entry_matches_configuration():
     declared = service(
         server(1), scheduler="sh", scheduler_flags=("sh-port",), persistence_timeout_s=50, persistence_granularity=24
     )
@@ -215,33 +215,33 @@ def test_the_service_is_passed_to_the_plane_as_declared():
         ("rr", ("flag-3", "flag-1"), ("flag-1", "flag-3")),
     ],
 )
-def test_flags_are_passed_as_a_plane_reads_them_back(scheduler, declared, flags):
+def test_scheduler_flags_are_normalised_as_data_plane_reads_them(scheduler, declared, flags):
     entry = PoolMachine(service(server(1), scheduler=scheduler, scheduler_flags=declared), 0.0).desired()[0].service
     assert entry.scheduler_flags == flags
     assert convert.entry_of(convert.service_of(entry), entry.key) == entry
 
 
-def test_a_server_is_passed_to_the_plane_as_declared():
+def test_server_entry_matches_configuration():
     declared = server(1, 3, forwarding=Forwarding.DR, upper_threshold=9, lower_threshold=4, proxy_protocol=2)
     assert PoolMachine(service(declared), 0.0).desired()[0].servers == (
         ServerEntry(endpoint=at(1), weight=3, forwarding=Forwarding.DR, upper_threshold=9, lower_threshold=4, proxy_protocol=2),
     )
 
 
-def test_servers_stand_in_the_declared_order():
+def test_servers_keep_configured_order():
     machine = PoolMachine(service(server(2), server(1), server(3)), 0.0)
     turn(machine, 2, False)
     turn(machine, 2, True)
     assert list(weights(machine)) == [at(2), at(1), at(3)]
 
 
-def test_a_failing_server_is_taken_out():
+def test_failing_server_is_removed():
     machine = PoolMachine(service(server(1), server(2)), 0.0)
     turn(machine, 1, False)
     assert weights(machine) == {at(2): 1}
 
 
-def test_with_inhibit_on_failure_it_stays_at_weight_0():
+def test_inhibit_on_failure_keeps_server_at_weight_0():
     machine = PoolMachine(service(server(1, 5, inhibit_on_failure=True), server(2)), 0.0)
     turn(machine, 1, False)
     assert weights(machine) == {at(1): 0, at(2): 1}
@@ -256,7 +256,7 @@ def test_losing_the_quorum_without_a_sorry_server_leaves_the_remaining_servers()
     assert weights(machine) == {at(2): 1}
 
 
-def test_losing_the_quorum_with_a_sorry_server_swaps_it_for_all_live_servers():
+def test_sorry_server_replaces_live_servers_when_quorum_is_lost():
     machine = PoolMachine(service(server(1), server(2), quorum=2, sorry_server=SORRY, forwarding=Forwarding.DR), 0.0)
     assert turn(machine, 1, False)[1:] == [quorum(False, 1), sorry(SORRY, True)]
     assert machine.desired()[0].servers == (ServerEntry(endpoint=SORRY, weight=1, forwarding=Forwarding.DR),)
@@ -264,13 +264,13 @@ def test_losing_the_quorum_with_a_sorry_server_swaps_it_for_all_live_servers():
     assert weights(machine) == {at(1): 1, at(2): 1}
 
 
-def test_inhibited_servers_that_live_stay_beside_the_sorry_server_too():
+def test_live_inhibited_server_stays_at_weight_0_with_sorry_server():
     machine = PoolMachine(service(server(1, 5, inhibit_on_failure=True), server(2), quorum=6, sorry_server=SORRY), 0.0)
     turn(machine, 2, False)
     assert weights(machine) == {at(1): 0, SORRY: 1}
 
 
-def test_inhibited_servers_keep_their_connections_beside_the_sorry_server():
+def test_failed_inhibited_server_stays_at_weight_0_with_sorry_server():
     machine = PoolMachine(service(server(1, inhibit_on_failure=True), sorry_server=SORRY), 0.0)
     turn(machine, 1, False)
     assert weights(machine) == {at(1): 0, SORRY: 1}
@@ -294,7 +294,7 @@ def test_a_sorry_server_that_is_also_a_real_server_is_listed_once(inhibit):
 
 
 @given(st.lists(st.tuples(st.integers(1, 4), st.integers(0, 1), st.booleans()), max_size=30), st.integers(1, 4), st.booleans())
-def test_the_plane_holds_what_the_checks_leave_or_the_sorry_server_alone(verdicts, quorum, sorry):
+def test_data_plane_has_live_servers_or_only_sorry_server(verdicts, quorum, sorry):
     machine = PoolMachine(service(*(server(n) for n in range(1, 5)), quorum=quorum, sorry_server=SORRY if sorry else None), 0.0)
     failing = set()
     for number, check, up in verdicts:
@@ -315,7 +315,7 @@ def test_a_live_server_that_is_also_the_inhibited_sorry_server_keeps_its_weight(
     assert held == {at(1): 3, at(2): 1}
 
 
-def test_a_group_is_passed_to_the_plane_once_for_every_member():
+def test_virtual_server_group_has_one_entry_per_member():
     keys = (ServiceKey(Protocol.TCP, VIP), ServiceKey(Protocol.TCP, Endpoint("192.0.2.2", 8080)), ServiceKey.of_mark(4))
     anywhere = RealServer(endpoint=Endpoint("10.0.0.9"))
     machine = PoolMachine(service(server(1), anywhere, group="G", members=keys, sorry_server=Endpoint("10.0.0.99")), 0.0)
@@ -331,7 +331,7 @@ def test_a_group_is_passed_to_the_plane_once_for_every_member():
     ]
 
 
-def test_source_addresses_go_to_servers_behind_fullnat_alone():
+def test_local_addresses_apply_only_to_fullnat_servers():
     both = (server(1, forwarding=Forwarding.FULLNAT), server(2))
     entries = PoolMachine(service(*both, local_addresses=("10.0.0.7", "fd00::7")), 0.0).desired()[0].servers
     assert [entry.local_addresses for entry in entries] == [("10.0.0.7",), ()]
@@ -344,7 +344,7 @@ def reconfigure(machine, *servers, down=(), now=5.0, **changes):
     return news(machine.reconfigure(service(*servers, **changes), {at(n): {TCP: "timeout"} for n in down}, now))
 
 
-def test_an_equal_declaration_changes_nothing():
+def test_reload_with_same_configuration_changes_nothing():
     machine = PoolMachine(service(server(1), server(2)), 0.0)
     turn(machine, 2, False)
     assert reconfigure(machine, server(1), server(2), down=(2,)) == []
@@ -361,7 +361,7 @@ def test_removing_the_last_live_server_loses_the_quorum():
     ]
 
 
-def test_adding_a_live_server_gains_it():
+def test_adding_a_live_server_gains_the_quorum():
     machine = PoolMachine(service(server(1)), 0.0)
     turn(machine, 1, False)
     assert reconfigure(machine, server(1), server(2), down=(1,)) == [
@@ -370,7 +370,7 @@ def test_adding_a_live_server_gains_it():
     ]
 
 
-def test_hysteresis_outlives_a_reload():
+def test_hysteresis_persists_across_reload():
     machine = PoolMachine(service(server(1), server(2), server(3), quorum=2, hysteresis=1), 0.0)
     turn(machine, 2, False)
     turn(machine, 3, False)
@@ -378,7 +378,7 @@ def test_hysteresis_outlives_a_reload():
     assert machine.state is State.UP
 
 
-def test_a_quorum_that_is_raised_beyond_what_lives_is_lost():
+def test_raising_quorum_above_live_weight_loses_it():
     machine = PoolMachine(service(server(1), server(2)), 0.0)
     assert reconfigure(machine, server(1), server(2), quorum=3) == [quorum(False, 2)]
 
@@ -416,14 +416,14 @@ def test_a_replaced_sorry_server_in_service_is_reported(before, after, changes):
     assert reconfigure(machine, server(1), down=(1,), sorry_server=after) == changes
 
 
-def test_a_quorum_gained_by_the_reload_that_exchanges_the_sorry_server_removes_the_former_one():
+def test_reload_that_gains_quorum_and_changes_sorry_server_removes_previous_one():
     machine = PoolMachine(service(server(1), sorry_server=SORRY), 0.0)
     turn(machine, 1, False)
     effects = reconfigure(machine, server(1), server(2), down=(1,), sorry_server=OTHER_SORRY)
     assert effects[-2:] == [quorum(True, 1), sorry(SORRY, False)]
 
 
-# -- servers that must not leave at once -------------------------------------------------------------------------------
+# -- max_unavailable ------------------- -------------------------------------------------------------------------------
 
 
 def up(machine):
@@ -434,7 +434,7 @@ def guarded(count=4, most=50, **changes):
     return PoolMachine(service(*(server(n) for n in range(1, count + 1)), max_unavailable=most, **changes), 0.0)
 
 
-def test_failed_checks_take_no_more_servers_out_than_they_may():
+def test_max_unavailable_limits_removed_servers():
     machine = guarded(sorry_server=SORRY)
     assert [type(turn(machine, number, False)[0]) for number in (2, 4)] == [ServerChanged] * 2
     assert turn(machine, 1, False) == [changed(1, False, TCP, because("timeout"))]
@@ -442,7 +442,7 @@ def test_failed_checks_take_no_more_servers_out_than_they_may():
     assert (up(machine), machine.state, machine.uses_sorry) == ([1, 3], State.UP, False)
 
 
-def test_a_server_that_was_kept_leaves_when_another_returns():
+def test_kept_server_is_removed_when_another_returns():
     machine = guarded()
     for now, number in enumerate((2, 4, 3, 1)):
         turn(machine, number, False, now=float(now))
@@ -456,14 +456,14 @@ def test_a_server_that_was_kept_leaves_when_another_returns():
     assert up(machine) == [1, 4]
 
 
-def test_one_server_at_least_may_leave_and_all_may_without_a_limit():
+def test_max_unavailable_allows_at_least_one_removal_and_0_disables_it():
     assert [len(up(machine)) for machine in (guarded(4, 1), guarded(4, 0)) if [turn(machine, n, False) for n in range(1, 5)]] == [
         3,
         0,
     ]
 
 
-def test_a_limit_that_a_reload_removes_lets_every_failed_server_leave():
+def test_reload_that_removes_max_unavailable_removes_all_failed_servers():
     machine = guarded()
     for number in range(1, 5):
         turn(machine, number, False)
@@ -479,7 +479,7 @@ def test_a_limit_that_a_reload_removes_lets_every_failed_server_leave():
 
 
 @given(st.lists(st.tuples(st.integers(1, 6), st.booleans(), st.sampled_from([TCP, OTHER]))), st.integers(1, 100))
-def test_what_is_out_of_service_is_bounded_and_ends_with_the_failures(verdicts, most):
+def test_removed_servers_never_exceed_limit_and_all_return_on_recovery(verdicts, most):
     machine = guarded(6, most)
     for now, (number, passes, check) in enumerate(verdicts):
         turn(machine, number, passes, check=check, now=float(now))
@@ -500,7 +500,7 @@ def slow(weight=100, **changes):
     return PoolMachine(service(server(1, weight, slow_start_s=20.0), server(2, weight), **changes), 0.0)
 
 
-def test_a_server_that_comes_back_gets_its_weight_in_steps():
+def test_slow_start_raises_weight_in_steps():
     machine = slow()
     assert (weights(machine), machine.deadline()) == ({at(1): 100, at(2): 100}, None)
     turn(machine, 1, False)
@@ -515,7 +515,7 @@ def test_a_server_that_comes_back_gets_its_weight_in_steps():
     assert (weights(machine)[at(1)], machine.deadline()) == (100, None)
 
 
-def test_a_slow_start_has_no_weight_of_its_own_for_the_quorum():
+def test_quorum_uses_full_weight_during_slow_start():
     machine = slow(quorum=200)
     turn(machine, 1, False)
     assert machine.state is State.DOWN
@@ -523,7 +523,7 @@ def test_a_slow_start_has_no_weight_of_its_own_for_the_quorum():
     assert (machine.state, machine.live_weight()) == (State.UP, 200)
 
 
-def test_a_reload_goes_on_with_a_slow_start_and_begins_one_for_a_new_server():
+def test_reload_continues_slow_start_and_begins_one_for_new_server():
     machine = slow()
     turn(machine, 1, False)
     turn(machine, 1, True, now=10.0)
@@ -535,14 +535,14 @@ def test_a_reload_goes_on_with_a_slow_start_and_begins_one_for_a_new_server():
     assert (weights(machine), machine.deadline()) == ({at(1): 50, at(3): 40}, None)
 
 
-def test_a_server_with_little_weight_has_some_all_the_time():
+def test_slow_start_never_rounds_weight_to_0():
     machine = slow(2)
     turn(machine, 1, False)
     turn(machine, 1, True, now=10.0)
     assert weights(machine)[at(1)] == 1
 
 
-def test_a_kept_server_that_comes_out_of_maintenance_leaves_when_it_may():
+def test_kept_server_leaving_maintenance_is_removed_when_limit_allows():
     machine = guarded(3, 34)
     turn(machine, 1, False)
     turn(machine, 2, False)
@@ -552,7 +552,7 @@ def test_a_kept_server_that_comes_out_of_maintenance_leaves_when_it_may():
     assert up(machine) == [1, 3]
 
 
-def test_weights_of_many_servers_grow_together():
+def test_slow_start_steps_of_many_servers_are_batched():
     machine = PoolMachine(service(*(server(n, 100, slow_start_s=20.0) for n in range(1, 5))), 0.0)
     for number in range(1, 5):
         turn(machine, number, False)

@@ -51,35 +51,35 @@ REACH = {INIT: made, BACKUP: group, MASTER: master, FAULT: fault}
 ALL_MASTER = [OrderMember(name, MASTER) for name in "abc"]
 
 
-def test_the_table_is_sound():
+def test_transition_table_is_consistent():
     assert_sound(SyncGroupMachine, {INIT}, set(REACH))
 
 
-def test_every_pair_of_the_table_is_walked(monkeypatch):
+def test_every_transition_is_exercised(monkeypatch):
     walk(monkeypatch, SyncGroupMachine, REACH, lambda machine, symbol: give(machine, symbol, "a"))
 
 
 @pytest.mark.parametrize("state", [State.LEAVING, State.HANDING_OVER])
-def test_a_group_is_never_in_the_other_states_of_its_members(state):
+def test_group_has_no_leaving_or_handing_over_state(state):
     machine = group()
     machine.state = state
     with pytest.raises(ImpossibleTransition, match="VG_1"):
         give(machine, Symbol.ASK, "a")
 
 
-def test_nothing_happens_by_time_alone():
+def test_group_has_no_timers():
     assert group().deadline() is None
     assert group().expire(1e9) == []
 
 
-def test_the_start_as_backup_and_the_stop_are_transitions():
+def test_start_and_stop_are_transitions():
     machine = made()
     assert give(machine, Symbol.START) == [GroupTransition(INIT, BACKUP)]
     assert give(machine, Symbol.STOP) == [GroupTransition(BACKUP, INIT)]
     assert give(machine, Symbol.STOP) == []
 
 
-def test_the_group_becomes_master_only_when_every_member_asks():
+def test_group_becomes_master_only_when_every_member_requests_it():
     machine = group()
     assert give(machine, Symbol.ASK, "a") == []
     assert give(machine, Symbol.ASK, "b") == []
@@ -87,7 +87,7 @@ def test_the_group_becomes_master_only_when_every_member_asks():
     assert give(machine, Symbol.ASK, "c") == [*ALL_MASTER, GroupTransition(BACKUP, MASTER)]
 
 
-def test_a_wish_that_is_withdrawn_does_not_count():
+def test_withdrawn_request_is_ignored():
     machine = group()
     give(machine, Symbol.ASK, "a")
     give(machine, Symbol.WITHDRAW, "a")
@@ -95,11 +95,11 @@ def test_a_wish_that_is_withdrawn_does_not_count():
     assert give(machine, Symbol.ASK, "c") == []
 
 
-def test_a_member_that_is_master_by_itself_makes_the_others_follow():
+def test_member_that_becomes_master_on_its_own_promotes_the_others():
     assert give(group(), Symbol.MASTER, "a") == [*ALL_MASTER, GroupTransition(BACKUP, MASTER)]
 
 
-def test_a_member_that_asks_again_is_ordered_again():
+def test_repeated_request_repeats_the_command():
     assert give(master(), Symbol.ASK, "b") == ALL_MASTER
 
 
@@ -114,7 +114,7 @@ def test_the_first_member_to_become_backup_makes_the_others_follow():
 
 
 @pytest.mark.parametrize(("make", "before"), [(group, BACKUP), (master, MASTER)])
-def test_a_fault_of_a_member_is_one_of_the_group_until_there_is_none(make, before):
+def test_group_is_in_fault_until_recovery(make, before):
     machine = make()
     assert give(machine, Symbol.FAIL) == [GroupTransition(before, FAULT)]
     assert give(machine, Symbol.FAIL) == []
@@ -122,11 +122,11 @@ def test_a_fault_of_a_member_is_one_of_the_group_until_there_is_none(make, befor
 
 
 @pytest.mark.parametrize("symbol", [Symbol.ASK, Symbol.MASTER, Symbol.BACKUP])
-def test_a_group_in_fault_gives_no_orders(symbol):
+def test_group_in_fault_sends_no_commands(symbol):
     assert give(fault(), symbol, "b") == []
 
 
-# -- members change ---------------------------------------------------------------------------------------------------
+# -- membership changes -----------------------------------------------------------------------------------------------
 
 
 def test_a_member_that_joins_a_master_group_becomes_master():
@@ -135,17 +135,17 @@ def test_a_member_that_joins_a_master_group_becomes_master():
     assert machine.state is MASTER
 
 
-def test_a_master_that_joins_makes_the_group_follow():
+def test_master_that_joins_promotes_the_group():
     machine = group()
     assert change(machine, ("a", "b", "d"), ("d",))[-1] == GroupTransition(BACKUP, MASTER)
 
 
-def test_without_any_master_a_group_that_changes_is_backup():
+def test_changed_group_without_master_is_backup():
     machine = master()
     assert change(machine, ("d", "e"), ()) == [GroupTransition(MASTER, BACKUP)]
 
 
-def test_a_wish_of_a_member_that_left_does_not_count():
+def test_request_of_removed_member_is_ignored():
     machine = group()
     give(machine, Symbol.ASK, "a")
     change(machine, ("b", "c"), ())
@@ -155,7 +155,7 @@ def test_a_wish_of_a_member_that_left_does_not_count():
 
 
 @pytest.mark.parametrize("make", [made, fault])
-def test_a_group_that_is_stopped_or_at_fault_takes_members_without_orders(make):
+def test_stopped_or_faulty_group_changes_members_without_commands(make):
     machine = make()
     assert change(machine, ("a",), ("a",)) == []
     assert machine.members == ("a",)

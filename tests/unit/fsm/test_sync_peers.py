@@ -1,4 +1,4 @@
-"""Synchronisation between directors that share a key: verification, resyncs, acknowledgements and replayed messages."""
+"""Authenticated connection sync: verification, resyncs, acknowledgements and replayed messages."""
 
 import heapq
 import itertools
@@ -45,7 +45,7 @@ BODY = {
 
 
 class OnePeer:
-    """A machine with one other director, after messages of the given symbols. Without ``resends`` it is of a former release."""
+    """A state machine with one peer, after messages of the given symbols. Without ``resends`` the peer runs an older release."""
 
     def __init__(self, *symbols, resends=False):
         self.resends = resends
@@ -84,11 +84,11 @@ def bodies(effects):
     return [effect.message.body for effect in effects if isinstance(effect, Send)]
 
 
-def test_the_table_is_sound():
+def test_transition_table_is_consistent():
     assert_sound(SyncPeers, {State.UNVERIFIED}, set(State))
 
 
-def test_every_pair_of_the_table_is_walked(monkeypatch):
+def test_every_transition_is_exercised(monkeypatch):
     def feed(one, symbol):
         if symbol is not Symbol.BECAME_BACKUP:
             one.receive(BODY[symbol])
@@ -105,13 +105,13 @@ def test_every_pair_of_the_table_is_walked(monkeypatch):
 
 
 @pytest.mark.parametrize("symbol", [Symbol.ENTRIES, Symbol.MISSING, Symbol.RESYNC_REQUEST, Symbol.RESYNC_COMPLETE])
-def test_a_director_that_has_not_named_our_session_is_refused(symbol):
+def test_messages_of_unverified_peer_are_rejected(symbol):
     one = OnePeer(Symbol.HELLO_UNVERIFIED)
     one.machine.receive(SetRoles(True, False), 0.0)
     assert one.receive(BODY[symbol]) == [Refused(PeerRefusal.UNVERIFIED)]
 
 
-def test_an_unverified_director_gets_one_hello_at_once():
+def test_unverified_peer_gets_one_immediate_hello():
     one = OnePeer()
     assert bodies(one.receive(Hello(False, 0))) == [Hello(False, 0, ((THEM, 0),), resends=True)]
     assert one.receive(Hello(False, 0)) == []
@@ -132,7 +132,7 @@ def test_a_sequence_number_is_accepted_once_and_reordering_is_allowed():
     assert receive(11) == [Refused(PeerRefusal.REPLAYED)]
 
 
-def test_a_replay_of_a_director_that_timed_out_is_refused():
+def test_replay_from_timed_out_peer_is_rejected():
     one = OnePeer(Symbol.HELLO_PEER)
     one.machine.expire(PEER_TIMEOUT_S + 1)
     assert one.machine.peers == {}
@@ -146,7 +146,7 @@ def test_a_replay_of_a_director_that_timed_out_is_refused():
     ]
 
 
-def test_another_sync_id_our_own_messages_and_too_many_sessions_are_not_accepted():
+def test_wrong_sync_id_own_messages_and_excess_sessions_are_not_accepted():
     machine = SyncPeers(US, 51, 0.0)
     assert machine.receive(MessageReceived(Message(THEM, 52, 1, Hello(False, 0)), ""), 0.0) == [Refused(PeerRefusal.SYNC_ID)]
     assert machine.receive(MessageReceived(Message(US, 51, 1, Hello(False, 0)), ""), 0.0) == []
@@ -155,7 +155,7 @@ def test_another_sync_id_our_own_messages_and_too_many_sessions_are_not_accepted
     assert machine.receive(MessageReceived(Message(THEM, 51, 1, Hello(False, 0)), ""), 0.0) == [Refused(PeerRefusal.TOO_MANY)]
 
 
-def test_replays_of_many_sessions_do_not_keep_a_director_out():
+def test_replayed_sessions_cannot_lock_out_a_peer():
     one = OnePeer()
     for number in range(3 * MAX_PEERS):
         one.machine.receive(MessageReceived(Message(number.to_bytes(8, "big"), 51, 1, Hello(False, 0)), ""), number / 100)
@@ -190,7 +190,7 @@ def test_an_incomplete_resync_is_requested_again_after_the_next_hello(numbers):
 
 def test_a_resync_of_a_hundred_thousand_messages_completes():
     one = OnePeer(Symbol.HELLO_CURRENT)
-    first, last = 3, 100_000  # the messages before the first one were of new connections
+    first, last = 3, 100_000  # the earlier messages carried new connections
     for number in (1, 2, *range(first, last + 1)):
         one.peer.batches.record(number, 0.0)
     one.receive(ResyncEnd(first, last))
@@ -229,7 +229,7 @@ def test_a_message_that_arrives_after_its_hello_closes_the_gap():
     assert one.receive(Hello(True, 1, KNOWN)) == [InSync(True)]
 
 
-def test_a_resync_is_requested_again_after_a_time_without_a_sync_under_way():
+def test_resync_is_requested_again_if_master_runs_no_sync():
     one = OnePeer(Symbol.HELLO_CURRENT)
     assert one.receive(Hello(True, 9, KNOWN), RESYNC_RETRY_S - 0.1) == []
     one.receive(Hello(True, 9, KNOWN, sync_running=True), RESYNC_RETRY_S - 0.1)
@@ -237,7 +237,7 @@ def test_a_resync_is_requested_again_after_a_time_without_a_sync_under_way():
     assert bodies(one.receive(Hello(True, 9, KNOWN), 2 * RESYNC_RETRY_S)) == [ResyncRequest(THEM)]
 
 
-def test_entries_of_live_traffic_do_not_count_as_a_resync():
+def test_live_entries_do_not_complete_a_resync():
     one = OnePeer(Symbol.HELLO_CURRENT)
     for number in range(1, 40):
         one.receive(Entries(number, b"m"), number / 10)
@@ -256,7 +256,7 @@ def test_requests_share_a_resync_and_one_that_arrives_during_it_gets_another():
     one = OnePeer(Symbol.HELLO_PEER)
     assert one.receive(ResyncRequest(US)) == [], "a backup answers no requests"
     one.machine.receive(SetRoles(True, False), 0.0)
-    assert one.receive(ResyncRequest(THEM)) == [], "the request is for another director"
+    assert one.receive(ResyncRequest(THEM)) == [], "the request is for another node"
     assert one.receive(ResyncRequest(US)) == [FULL_SYNC]
     assert one.receive(ResyncRequest(US)) == []
     one.machine.receive(SendEntries(b"m"), 0.0)
@@ -265,7 +265,7 @@ def test_requests_share_a_resync_and_one_that_arrives_during_it_gets_another():
     assert bodies(one.machine.receive(SyncComplete(), 0.0)) == [ResyncEnd(2, 1)]
 
 
-def test_a_request_during_a_resync_for_another_director_waits_for_the_next_resync():
+def test_request_during_resync_for_another_node_waits_for_next_resync():
     """A resync may take many hellos; a request at each of them would keep the master sending for ever."""
     one = OnePeer(Symbol.HELLO_CURRENT)
     for second in range(10):
@@ -289,7 +289,7 @@ def test_a_resync_that_failed_is_requested_again():
     assert master.receive(ResyncRequest(US)) == [FULL_SYNC]
 
 
-def test_a_hand_over_sends_every_connection_and_directors_acknowledge_them():
+def test_planned_failover_sends_all_connections_and_peers_acknowledge_them():
     master = OnePeer(Symbol.HELLO_PEER)
     assert master.machine.receive(PrepareHandover(), 0.0) == [StartSync(full=True, half_open=True)]
     master.machine.receive(SendEntries(b"m"), 0.0)
@@ -304,7 +304,7 @@ def test_a_hand_over_sends_every_connection_and_directors_acknowledge_them():
     assert master.machine.receive(PrepareHandover(), 0.0) == [StartSync(full=False, half_open=True)], "a partial sync is enough"
 
 
-def test_a_hand_over_during_a_resync_starts_a_full_sync_with_half_open_connections():
+def test_planned_failover_during_resync_starts_full_sync_with_half_open_connections():
     master = OnePeer(Symbol.HELLO_PEER)
     master.machine.receive(SetRoles(True, False), 0.0)
     assert master.receive(ResyncRequest(US)) == [FULL_SYNC]
@@ -328,7 +328,7 @@ def test_a_hello_every_second_lists_sessions_and_acknowledges_their_entries():
     assert one.machine.expire(HELLO_S / 2) == []
 
 
-def test_resyncs_that_fail_are_requested_more_and_more_rarely():
+def test_failed_resyncs_are_retried_with_backoff():
     one, requested = OnePeer(Symbol.HELLO_CURRENT), [0]
     for second in range(1, 60):
         sent = 2 * len(requested)
@@ -338,23 +338,23 @@ def test_resyncs_that_fail_are_requested_more_and_more_rarely():
     assert requested == [0, 1, 2, 5, 12, 27, 42, 57]
 
 
-# -- batches that are asked for again ----------------------------------------------------------------------------------
+# -- retransmission ----------------- ----------------------------------------------------------------------------------
 
 
 def synced():
     return OnePeer(Symbol.HELLO_CURRENT, Symbol.RESYNC_COMPLETE, resends=True)
 
 
-def test_a_lost_batch_is_asked_for_and_the_later_ones_are_imported_again_behind_it():
+def test_lost_batch_is_requested_and_later_ones_are_imported_again():
     one = synced()
     effects = one.receive(Entries(2, b"closed"))
     assert (effects[0], bodies(effects)) == (Import(b"closed"), [Missing(THEM, (1,))])
-    assert one.receive(Hello(True, 2, KNOWN), 0.1) == [], "the question is open, and the node in sync"
+    assert one.receive(Hello(True, 2, KNOWN), 0.1) == [], "the request is pending, and the node is still in sync"
     assert one.receive(Entries(1, b"established"), 0.1) == [Import(b"established"), Import(b"closed")]
-    assert one.receive(Entries(1, b"established"), 0.1) == [], "sent again for another director"
+    assert one.receive(Entries(1, b"established"), 0.1) == [], "resent for another node"
 
 
-def test_a_batch_that_stays_missing_ends_the_sync_and_at_last_costs_a_resync():
+def test_batch_that_stays_missing_ends_sync_and_finally_causes_resync():
     one = synced()
     assert bodies(one.receive(Hello(True, 1, KNOWN))) == [Missing(THEM, (1,))]
     assert bodies(one.receive(Entries(2, b"m"), ASK_AGAIN_S)) == [Missing(THEM, (1,))]
@@ -363,7 +363,7 @@ def test_a_batch_that_stays_missing_ends_the_sync_and_at_last_costs_a_resync():
     assert bodies(one.receive(Hello(True, 2, KNOWN), GIVE_UP_S)) == [ResyncRequest(THEM)]
 
 
-def test_many_lost_batches_are_asked_for_in_turns_and_more_than_are_kept_are_not():
+def test_lost_batches_are_requested_in_chunks_unless_sender_discarded_them():
     one = synced()
     assert bodies(one.receive(Hello(True, MAX_MISSING + 1, KNOWN))) == [Missing(THEM, tuple(range(1, MAX_MISSING + 1)))]
     asked = [body for number in range(1, MAX_MISSING + 1) for body in bodies(one.receive(Entries(number, b"m")))]
@@ -373,7 +373,7 @@ def test_many_lost_batches_are_asked_for_in_turns_and_more_than_are_kept_are_not
 
 
 @pytest.mark.parametrize("step", [2, KEPT - 1, 10 * KEPT])
-def test_no_more_is_held_of_a_sender_with_gaps_than_it_keeps_itself(step):
+def test_receiver_buffers_no_more_batches_than_sender_keeps(step):
     batches = Batches()
     for number in range(step, 40 * KEPT if step > 2 else KEPT + 200, step):
         assert batches.record(number, 0.0)
@@ -381,27 +381,27 @@ def test_no_more_is_held_of_a_sender_with_gaps_than_it_keeps_itself(step):
         assert len(batches._missing) + len(batches._ahead) <= KEPT
 
 
-def test_the_last_batch_of_a_hand_over_is_asked_for_and_acknowledged_at_once():
+def test_last_batch_of_planned_failover_is_requested_and_acknowledged_immediately():
     one = synced()
     assert bodies(one.receive(ResyncEnd(1, 1, full=False))) == [Missing(THEM, (1,))]
     assert bodies(one.receive(Entries(1, b"m"))) == [Hello(False, 0, ((THEM, 1),), resends=True)]
 
 
-def test_a_master_sends_again_what_it_still_keeps():
+def test_master_resends_unacknowledged_batches():
     master = OnePeer(Symbol.HELLO_PEER, resends=True)
     for number in range(1, KEPT + 2):
         master.machine.receive(SendEntries(b"%d" % number), 0.0)
     assert bodies(master.receive(Missing(US, (1, 2, 3, KEPT + 2)))) == [Entries(2, b"2"), Entries(3, b"3")]
-    assert master.receive(Missing(THEM, (2,))) == [], "the question is for another director"
+    assert master.receive(Missing(THEM, (2,))) == [], "the request is for another node"
     master.receive(Hello(False, 0, ((US, 2),)))
     master.machine.expire(0.0)
-    assert bodies(master.receive(Missing(US, (2, 3)))) == [Entries(3, b"3")], "what everybody has is not kept"
+    assert bodies(master.receive(Missing(US, (2, 3)))) == [Entries(3, b"3")], "batches that all peers acknowledged are discarded"
 
 
-def test_beside_a_director_of_a_former_release_nothing_is_asked_for_or_sent_again():
+def test_peer_with_older_release_disables_retransmission():
     one = synced()
     one.machine.receive(SendEntries(b"m"), 0.0)
-    one.machine.receive(MessageReceived(Message(b"formerly", 51, 1, Hello(False, 0, KNOWN)), ""), 0.0)
+    one.machine.receive(MessageReceived(Message(b"old-peer", 51, 1, Hello(False, 0, KNOWN)), ""), 0.0)
     assert bodies(one.receive(Entries(2, b"m"))) == one.receive(Missing(US, (1,))) == []
 
 
@@ -409,7 +409,7 @@ def test_beside_a_director_of_a_former_release_nothing_is_asked_for_or_sent_agai
 
 
 class Network:
-    """Directors with tables of connections (numbers), on a network with seeded random faults. ``replay`` sends an old message."""
+    """Nodes with connection tables (of numbers), on a network with seeded random faults. ``replay`` sends an old message."""
 
     def __init__(self, seed, directors, loss):
         self.random = random.Random(seed)
@@ -438,7 +438,7 @@ class Network:
                 self.answer(name, machine, sorted(table), self.random.choice((0.0, 3.0, 8.0)))
 
     def answer(self, name, machine, messages, seconds):
-        """Send ``messages`` evenly over ``seconds``, unless the director restarts meanwhile."""
+        """Send ``messages`` evenly over ``seconds``, unless the node restarts meanwhile."""
         for at, message in enumerate((*messages, None), 1):
             given = SyncComplete() if message is None else SendEntries(message)
             when = self.now + seconds * at / (len(messages) + 1)
@@ -482,8 +482,8 @@ class Network:
 
 @settings(max_examples=60)
 @given(st.integers(0, 2**32), st.sampled_from([0.0, 0.05, 0.3]))
-def test_all_directors_have_the_master_s_connections_once_the_network_works_again(seed, loss):
-    """Whatever was lost, duplicated, delayed or replayed before, a director that reports to be in sync has every connection."""
+def test_all_nodes_have_master_connections_once_network_recovers(seed, loss):
+    """After any loss, duplication, delay or replay, a node that reports being in sync has every connection."""
     network = Network(seed, ("a", "b", "c"), loss)
     network.perform("a", network.nodes["a"][0].receive(SetRoles(True, False), 0.0))
     for turn in range(60):
@@ -503,7 +503,7 @@ def test_all_directors_have_the_master_s_connections_once_the_network_works_agai
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_one_loss_in_a_hundred_costs_little_more_than_what_is_new(seed):
+def test_one_percent_loss_causes_little_extra_traffic(seed):
     network = Network(seed, ("a", "b"), 0.01)
     network.nodes["a"][1].update(b"old %d" % number for number in range(1000))
     network.perform("a", network.nodes["a"][0].receive(SetRoles(True, False), 0.0))
@@ -513,14 +513,14 @@ def test_one_loss_in_a_hundred_costs_little_more_than_what_is_new(seed):
         network.add("a", b"%d" % turn)
         network.run(0.05)
         assert network.nodes["b"][0].in_sync
-    assert len(network.recorded) < 1200, "with a hundred hellos"
+    assert len(network.recorded) < 1200, "including a hundred hellos"
     network.run(3.0)
     assert network.nodes["b"][1] == network.nodes["a"][1]
 
 
 @settings(max_examples=40)
 @given(st.integers(0, 2**32))
-def test_a_director_that_receives_only_replays_imports_nothing(seed):
+def test_node_that_receives_only_replays_imports_nothing(seed):
     network = Network(seed, ("a", "b"), 0.0)
     network.perform("a", network.nodes["a"][0].receive(SetRoles(True, False), 0.0))
     for turn in range(10):

@@ -21,7 +21,7 @@ def made(**changes):
         ({"quorum": 0, "quorum_max": 0}, 1, False),
     ],
 )
-def test_the_number_lies_between_quorum_and_quorum_max(limits, count, up):
+def test_up_if_count_is_between_quorum_and_quorum_max(limits, count, up):
     machine = made(**limits)
     assert machine.up is None
     assert machine.receive(count, 0.0)
@@ -33,9 +33,9 @@ def test_only_changes_are_reported():
     assert [machine.receive(count, 0.0) for count in (1, 2, 1, 0, 0, 1)] == [True, False, False, True, False, True]
 
 
-def test_a_change_counts_after_its_delay():
+def test_change_applies_after_its_delay():
     machine = made(fork_delay_s=2.0, terminate_delay_s=5.0)
-    machine.receive(1, 0.0)  # the first count decides at once
+    machine.receive(1, 0.0)  # the first count applies immediately
     assert not machine.receive(0, 10.0)
     assert (machine.up, machine.deadline()) == (True, 15.0)
     assert not machine.expire(14.9)
@@ -47,7 +47,7 @@ def test_a_change_counts_after_its_delay():
     assert machine.up is True
 
 
-def test_a_change_that_is_undone_before_does_not_count():
+def test_change_reversed_within_delay_is_ignored():
     machine = made(terminate_delay_s=5.0)
     machine.receive(1, 0.0)
     machine.receive(0, 10.0)
@@ -57,14 +57,14 @@ def test_a_change_that_is_undone_before_does_not_count():
     assert machine.up is True
 
 
-def test_too_many_are_a_change_by_a_process_that_began():
+def test_exceeding_quorum_max_uses_fork_delay():
     machine = made(quorum_max=1, fork_delay_s=2.0, terminate_delay_s=5.0)
     machine.receive(1, 0.0)
     machine.receive(2, 10.0)
     assert machine.deadline() == 12.0
 
 
-def test_other_processes_are_counted_anew_and_other_limits_keep_the_verdict():
+def test_reload_resets_status_only_if_process_changes():
     machine = made()
     machine.receive(2, 0.0)
     machine.reconfigure(TrackProcess(name="web", process="nginx", quorum=5))

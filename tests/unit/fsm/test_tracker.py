@@ -11,7 +11,7 @@ UP, DOWN = 1, 0
 
 
 def standing(*tracked, values=None, priority=100):
-    """The standing of an instance; ``tracked`` are (name, weight, reverse) of scripts, ``values`` theirs by name."""
+    """Evaluate tracked scripts, given as (name, weight, reverse); ``values`` maps their names to their values."""
     known = values or {}
     return evaluate(priority, [Tracked(SCRIPT, *item) for item in tracked], lambda each: known.get(each.name))
 
@@ -20,7 +20,7 @@ def failed(name):
     return Fault(FaultKind.SCRIPT_FAILED, name)
 
 
-def test_nothing_tracked_is_the_declared_priority():
+def test_without_trackers_priority_is_as_configured():
     assert standing() == Standing((), 100)
 
 
@@ -33,19 +33,19 @@ def test_nothing_tracked_is_the_declared_priority():
         (SERVICE, FaultKind.SERVICE_DOWN, FaultKind.SERVICE_UP),
     ],
 )
-def test_without_weight_a_source_that_is_down_is_a_fault_and_in_reverse_one_that_is_up(kind, down, up):
+def test_unweighted_tracker_faults_when_down_or_when_up_if_reversed(kind, down, up):
     assert share_of(Tracked(kind, "x"), DOWN).fault == Fault(down, "x")
     assert share_of(Tracked(kind, "x"), UP).fault is None
     assert share_of(Tracked(kind, "x", 0, True), UP).fault == Fault(up, "x")
     assert share_of(Tracked(kind, "x", 0, True), DOWN).fault is None
 
 
-def test_every_source_is_a_cause_of_its_own_and_counts_once():
+def test_each_tracker_adds_one_fault():
     found = standing(("a",), ("b",), ("a",), values={"a": DOWN, "b": DOWN})
     assert (found.faults, found.priority) == ((failed("a"), failed("b")), 100)
 
 
-# keepalived adds the weight, in reverse minus the weight: a positive one while the source is up, a negative one while down.
+# keepalived adds the weight (negated if reversed): a positive one while the tracker is up, a negative one while it is down.
 @pytest.mark.parametrize(
     ("weight", "reverse", "value", "priority"),
     [
@@ -59,13 +59,13 @@ def test_every_source_is_a_cause_of_its_own_and_counts_once():
         (-20, True, DOWN, 120),
     ],
 )
-def test_a_positive_weight_counts_while_up_and_a_negative_one_while_down(weight, reverse, value, priority):
+def test_positive_weight_applies_while_up_and_negative_while_down(weight, reverse, value, priority):
     assert standing(("x", weight, reverse), values={"x": value}) == Standing((), priority, (value == UP) is reverse)
 
 
 @pytest.mark.parametrize("kind", TrackerKind)
 @pytest.mark.parametrize("weight", [0, 20, -20])
-def test_what_is_not_known_changes_nothing(kind, weight):
+def test_unknown_value_changes_nothing(kind, weight):
     found = share_of(Tracked(kind, "x", weight), None)
     assert (found.weight, found.fault) == (0, None)
 
@@ -87,7 +87,7 @@ def test_what_is_not_known_changes_nothing(kind, weight):
         (0, True, -3, 0, False),
     ],
 )
-def test_a_file_gives_its_number_times_the_weight(weight, reverse, number, contribution, fault):
+def test_file_adds_its_number_times_the_weight(weight, reverse, number, contribution, fault):
     found = share_of(Tracked(FILE, "mode", weight, reverse), number)
     assert (found.weight, found.fault) == (contribution, Fault(FaultKind.FILE, "mode") if fault else None)
 
@@ -101,12 +101,12 @@ def test_an_owner_keeps_its_priority():
     assert standing(("x", -50), values={"x": DOWN}, priority=255).priority == 255
 
 
-def test_weight_and_fault_of_one_source_come_together():
+def test_one_tracker_can_add_both_weight_and_fault():
     assert standing(("x", 0), ("x", -10), values={"x": DOWN}) == Standing((failed("x"),), 90, failing=True)
 
 
 @given(st.integers(1, 255), st.lists(st.tuples(st.integers(-253, 253), st.booleans(), st.sampled_from((UP, DOWN, None)))))
-def test_the_priority_is_the_sum_of_what_holds_now(base, sources):
+def test_priority_is_sum_of_active_weights(base, sources):
     tracked = [(str(number), weight, reverse) for number, (weight, reverse, _) in enumerate(sources)]
     found = standing(*tracked, values={str(n): value for n, (*_, value) in enumerate(sources)}, priority=base)
     total = base

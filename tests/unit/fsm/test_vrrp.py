@@ -102,16 +102,16 @@ def feed(machine, symbol):
 # -- the table --------------------------------------------------------------------------------------------------------
 
 
-def test_the_table_is_sound():
+def test_transition_table_is_consistent():
     assert_sound(VrrpMachine, {INIT}, State)
 
 
-def test_every_pair_of_the_table_is_walked(monkeypatch):
+def test_every_transition_is_exercised(monkeypatch):
     walk(monkeypatch, VrrpMachine, REACH, feed)
 
 
 @pytest.mark.parametrize("state", [BACKUP, MASTER, FAULT, LEAVING, HANDING_OVER])
-def test_a_router_starts_once(state):
+def test_second_start_raises(state):
     with pytest.raises(ImpossibleTransition, match="VI_1: no transition"):
         REACH[state]().receive(Start(), 1.0)
 
@@ -127,14 +127,14 @@ IGNORED = {
 
 
 @pytest.mark.parametrize(("state", "given"), [(state, given) for state, items in IGNORED.items() for given in items])
-def test_what_a_state_ignores_changes_neither_state_nor_timers(state, given):
+def test_ignored_input_changes_neither_state_nor_timers(state, given):
     machine = REACH[state]()
     before = machine.deadline()
     assert machine.receive(given, 0.25) == []
     assert (machine.state, machine.deadline()) == (state, before)
 
 
-def test_an_input_of_no_known_kind_is_no_input():
+def test_unknown_input_is_ignored():
     assert backup().receive(object(), 0.0) == []
 
 
@@ -151,53 +151,53 @@ def test_a_router_starts_as_backup_without_addresses_and_waits_for_a_master():
     assert (machine.since, str(machine.reason)) == (5.0, "started")
 
 
-def test_a_router_declared_master_waits_one_interval_and_the_least_skew():
+def test_state_master_waits_one_interval_plus_minimum_skew():
     machine = backup(starts_as_master=True)
     assert machine.state is BACKUP
     assert machine.deadline() == pytest.approx(1 + 1 / 256)
 
 
-def test_a_takeover_from_no_master_names_the_time_that_it_has_listened():
+def test_takeover_without_master_reports_time_waited():
     machine = router(starts_as_master=True)
     machine.receive(Start(), 50.0)
     machine.expire(machine.deadline())
-    assert str(machine.reason) == "no advert received for 1 s"
+    assert str(machine.reason) == "elected after 1 s without an advert from another master"
 
 
-def test_a_member_of_a_sync_group_declared_master_waits_as_long_as_a_backup():
+def test_sync_group_member_with_state_master_waits_like_a_backup():
     machine = router(starts_as_master=True)
     machine.grouped = True
     machine.receive(Start(), 0.0)
     assert machine.deadline() == pytest.approx(3.609375)
 
 
-def test_a_router_declared_master_stays_backup_after_an_advert_of_higher_priority():
+def test_state_master_stays_backup_after_higher_priority_advert():
     machine = backup(starts_as_master=True)
     machine.receive(heard(200), 0.5)
     assert machine.deadline() == pytest.approx(0.5 + 3.609375)
 
 
-def test_an_owner_that_is_declared_backup_waits_like_any_other():
+def test_owner_with_state_backup_waits_normally():
     machine = router(priority=255)
     machine.receive(Start(), 0.0)
     assert (machine.state, machine.deadline()) == (BACKUP, machine.master_down_s())
 
 
-def test_the_owner_of_the_address_is_master_at_once():
+def test_address_owner_becomes_master_immediately():
     machine = router(priority=255, starts_as_master=True)
     assert machine.receive(Start(), 0.0) == [
         SendAdvert(255),
         Announce(5),
         Log("(VI_1) Entering MASTER STATE"),
-        Transition(INIT, MASTER, because("owner of the address")),
+        Transition(INIT, MASTER, because("address owner (priority 255)")),
         Log("(VI_1) setting VIPs."),
     ]
 
 
-def test_a_resumed_router_goes_on_as_master():
+def test_resumed_router_continues_as_master():
     machine = router()
     effects = acts(machine.receive(Start(resume=True), 0.0))
-    reason = "resumed after a restart of the worker"
+    reason = "resumed after a restart of the VRRP process"
     assert effects == [SendAdvert(100), Announce(5), Transition(INIT, MASTER, because(reason))]
 
 
@@ -210,7 +210,7 @@ def test_a_router_with_a_fault_starts_in_fault(start, priority):
     assert machine.deadline() is None
 
 
-def test_a_fault_that_is_over_before_the_start_does_not_count():
+def test_fault_cleared_before_start_is_ignored():
     machine = router()
     machine.receive(failing("eth0"), 0.0)
     assert machine.receive(failing(), 0.0) == []
@@ -218,27 +218,27 @@ def test_a_fault_that_is_over_before_the_start_does_not_count():
     assert machine.state is BACKUP
 
 
-def test_a_priority_set_before_the_start_counts_from_the_start():
+def test_priority_set_before_start_applies():
     machine = router(starts_as_master=True)
     machine.receive(SetPriority(255), 0.0)
     machine.receive(Start(), 0.0)
     assert machine.state is MASTER
 
 
-# -- times ------------------------------------------------------------------------------------------------------------
+# -- timers -----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("version", "priority", "interval", "adverts", "skew", "down"),
     [
         (2, 100, 1.0, 3, 156 / 256, 3.609375),
-        (2, 100, 3.0, 3, 156 / 256, 9.609375),  # version 2: the skew is a part of one second
+        (2, 100, 3.0, 3, 156 / 256, 9.609375),  # version 2: the skew is a fraction of one second
         (2, 255, 1.0, 3, 1 / 256, 3.00390625),
         (2, 1, 1.0, 3, 255 / 256, 3.99609375),
         (2, 254, 1.0, 5, 2 / 256, 5.0078125),
         (3, 100, 1.0, 3, 156 / 256, 3.609375),
         (3, 100, 0.1, 3, 0.0609375, 0.3609375),
-        (3, 100, 4.0, 3, 2.4375, 14.4375),  # version 3: of the interval
+        (3, 100, 4.0, 3, 2.4375, 14.4375),  # version 3: a fraction of the interval
         (3, 1, 0.01, 1, 0.0099609375, 0.0199609375),
     ],
 )
@@ -270,35 +270,35 @@ def test_missing_adverts_make_a_backup_master():
         Announce(5),
         Log("(VI_1) Receive advertisement timeout"),
         Log("(VI_1) Entering MASTER STATE"),
-        Transition(BACKUP, MASTER, because("no advert received for 3.61 s")),
+        Transition(BACKUP, MASTER, because("elected after 3.61 s without an advert from another master")),
         Log("(VI_1) setting VIPs."),
     ]
     assert (machine.master_address, machine.master_priority) == (OWN, 100)
 
 
-GAVE_UP = f"master {HIGH} gave it up: it was handed over or is in FAULT, or its daemon has stopped or died"
+GAVE_UP = f"master {HIGH} stepped down: planned failover, FAULT state, or its daemon stopped or crashed"
 
 
 @pytest.mark.parametrize(
     ("adverts", "reason"),
     [
-        ([(200, HIGH)], f"master {HIGH} was silent for 9 s: it died, or is cut off"),
+        ([(200, HIGH)], f"master {HIGH} timed out after 9 s: crash or network partition"),
         ([(200, HIGH), (0, HIGH)], GAVE_UP),
         ([(0, HIGH)], GAVE_UP),
         ([(50, HIGH), (0, HIGH)], GAVE_UP),
-        ([(0, HIGH), (200, HIGH)], f"master {HIGH} was silent for 9 s: it died, or is cut off"),
-        ([(0, HIGH), (50, HIGH)], f"{HIGH} has only priority 50"),
-        ([(200, HIGH), (0, LOW)], f"master {HIGH} was silent for 9 s: it died, or is cut off"),
+        ([(0, HIGH), (200, HIGH)], f"master {HIGH} timed out after 9 s: crash or network partition"),
+        ([(0, HIGH), (50, HIGH)], f"preempted {HIGH} (lower priority 50)"),
+        ([(200, HIGH), (0, LOW)], f"master {HIGH} timed out after 9 s: crash or network partition"),
     ],
 )
-def test_a_takeover_says_whether_the_master_gave_it_up_or_fell_silent(adverts, reason):
+def test_takeover_reason_distinguishes_priority_0_from_timeout(adverts, reason):
     machine = backup()
     for priority, source in adverts:
         machine.receive(heard(priority, source), 1.0)
     assert Transition(BACKUP, MASTER, because(reason)) in machine.expire(10.0)
 
 
-def test_priority_0_leaves_only_the_skew():
+def test_priority_0_shortens_wait_to_skew_time():
     machine = backup()
     machine.receive(heard(200), 10.0)
     assert machine.receive(heard(0), 10.5) == [Log("(VI_1) Backup received priority 0 advertisement")]
@@ -306,14 +306,14 @@ def test_priority_0_leaves_only_the_skew():
 
 
 @pytest.mark.parametrize("priority", [100, 101, 255])
-def test_a_backup_waits_again_after_each_advert_of_its_own_priority_or_above(priority):
+def test_equal_or_higher_priority_advert_restarts_master_down_timer(priority):
     machine = backup()
     machine.receive(heard(priority, LOW), 2.0)
     assert machine.deadline() == pytest.approx(2.0 + 3.609375)
     assert (machine.master_address, machine.master_priority) == (LOW, priority)
 
 
-def test_a_tie_is_warned_of_once_a_peer():
+def test_equal_priority_warning_is_logged_once_per_peer():
     machine = backup()
     warning = f"(VI_1) WARNING - equal priority 100 advert received from {LOW}: the higher address wins"
     assert machine.receive(heard(100, LOW), 1.0) == [Incident(warning, kind=Mishap.ADVICE)]
@@ -377,7 +377,7 @@ def test_a_fault_ends_the_preempt_delay():
     assert machine.deadline() == pytest.approx(101 + 3.609375)
 
 
-WAITS = f"(VI_1) waits for the connections of {HIGH}, at most 30 secs"
+WAITS = f"(VI_1) Waiting up to 30 secs for connection sync from {HIGH} before preempting"
 
 
 def test_a_lower_master_is_not_preempted_before_its_connections_are_synced():
@@ -400,7 +400,7 @@ def test_a_router_that_is_in_sync_does_not_wait():
     assert machine.state is MASTER
 
 
-def test_waiting_for_connections_has_an_end_and_begins_anew_with_another_master():
+def test_sync_wait_times_out_and_restarts_with_new_master():
     machine = backup(preempt_when_synced_s=30.0)
     machine.receive(heard(50), 1.0)
     machine.receive(heard(200), 20.0)
@@ -423,11 +423,11 @@ def test_a_preempting_router_does_not_report_missing_adverts():
     machine.receive(heard(50), 1.0)
     machine.expire(3.61)
     assert machine.state is MASTER
-    assert "no advert received" not in str(machine.reason)
+    assert "without an advert" not in str(machine.reason)
 
 
 @pytest.mark.parametrize(("priority", "followed"), [(1, False), (99, False), (100, True), (101, True), (255, True)])
-def test_only_adverts_below_the_own_priority_are_discarded(priority, followed):
+def test_only_lower_priority_adverts_are_discarded(priority, followed):
     machine = backup()
     machine.receive(heard(priority, LOW), 1.0)
     assert (machine.master_priority == priority) is followed
@@ -455,23 +455,23 @@ def test_a_stalled_master_advertises_once_and_not_in_a_burst():
     assert machine.deadline() == 10.5
 
 
-def test_a_master_that_was_stalled_for_long_may_assume_that_another_took_over():
+def test_backup_after_stall_steps_down_after_long_stall():
     machine = master(garp=GarpPolicy(delay_s=0.0), backup_after_stall=True)
     assert machine.expire(3.0) == [SendAdvert(100)], "two adverts late: backups wait for three"
     effects = machine.expire(9.5)
     assert machine.state is BACKUP
-    assert str(effects[-1].reason) == "this process was stalled for 5.5 s: another has taken over"
+    assert str(effects[-1].reason) == "the VRRP process stalled for 5.5 s and another node took over"
     assert machine.counters.latest_advert_s == 5.5
 
 
-def test_a_master_with_short_intervals_knows_that_backups_wait_for_a_late_one():
+def test_backup_after_stall_allows_for_adaptive_timeout_of_backups():
     machine = master(version=3, advert_interval_s=0.01, garp=GarpPolicy(delay_s=0.0), backup_after_stall=True)
     assert machine.expire(0.1) == [SendAdvert(100)]
     machine.expire(0.45)
     assert machine.state is BACKUP
 
 
-def test_addresses_that_no_advert_leaves_by_are_announced_again_and_again():
+def test_vips_on_other_interfaces_are_announced_periodically():
     machine = master(advert_interval_s=60.0, garp=GarpPolicy(delay_s=0.0, elsewhere_s=20.0))
     for second in (20.0, 40.0):
         assert machine.expire(second) == [Announce(1, elsewhere=True)]
@@ -489,26 +489,26 @@ def test_a_second_burst_follows_the_first_after_the_delay():
     assert machine.deadline() == 60.0
 
 
-def test_refresh_announces_again_and_again():
+def test_garp_refresh_announces_periodically():
     machine = master(advert_interval_s=60.0, garp=GarpPolicy(delay_s=0.0, refresh_s=10.0, refresh_repeat=2))
     for second in (10.0, 20.0, 30.0):
         assert machine.deadline() == second
         assert machine.expire(second) == [Announce(2)]
 
 
-def test_timers_that_are_due_together_act_in_the_order_in_which_they_were_due():
+def test_timers_due_together_fire_in_deadline_order():
     machine = master(advert_interval_s=4.0, garp=GarpPolicy(delay_s=5.0, repeat=5, refresh_s=3.0, refresh_repeat=1))
     assert machine.expire(5.0) == [Announce(1), SendAdvert(100), Announce(5)]
 
 
-def test_a_master_outranks_a_lower_advert():
+def test_lower_priority_advert_forces_new_election():
     machine = master(garp=GarpPolicy(delay_s=0.0, lower_prio_repeat=4))
     line = f"(VI_1) Received advert from {HIGH} with lower priority 50, ours 100, forcing new election"
     assert machine.receive(heard(50), 0.5) == [Log(line), LowerPriority(HIGH), SendAdvert(100), Announce(4)]
-    assert machine.deadline() == 1.5, "the advert counts as the one of this interval"
+    assert machine.deadline() == 1.5, "the reply replaces this interval's advert"
 
 
-def test_a_flood_of_lower_adverts_is_answered_once_in_an_interval_and_counted_in_the_log():
+def test_flood_of_lower_priority_adverts_is_rate_limited_and_counted_in_log():
     machine = master(garp=GarpPolicy(delay_s=0.0))
     given = [at / 1000 for at in range(500, 20_500)]
     effects = [(at, effect) for at in given for effect in machine.receive(heard(50), at)]
@@ -518,23 +518,23 @@ def test_a_flood_of_lower_adverts_is_answered_once_in_an_interval_and_counted_in
     assert len([effect for _, effect in effects if isinstance(effect, (LowerPriority, Announce))]) == 40
     lines = [effect.text for _, effect in effects if isinstance(effect, Log)]
     assert len(lines) == 2
-    assert lines[1] == f"{lines[0]} (9999 more since the last line)"
+    assert lines[1] == f"{lines[0]} (9999 similar messages suppressed)"
     assert machine.counters.unanswered == 20_000 - 20
 
 
-def test_a_flood_of_adverts_of_priority_0_is_answered_once_in_an_interval():
+def test_flood_of_priority_0_is_answered_once_per_interval():
     machine = master()
     effects = [effect for at in range(500, 3500) for effect in machine.receive(heard(0), at / 1000)]
     assert effects == [SendAdvert(100)] * 3
 
 
-def test_a_flood_of_priority_0_writes_a_line_now_and_then_on_a_backup():
+def test_flood_of_priority_0_is_rate_limited_in_backup_log():
     machine = backup()
     lines = [line for at in range(2000) for line in logs(machine.receive(heard(0), at / 1000))]
     assert lines == ["(VI_1) Backup received priority 0 advertisement"]
 
 
-def test_no_more_than_a_few_senders_are_warned_of():
+def test_warnings_are_limited_to_max_sources():
     machine = backup()
     lines = [line for n in range(2000) for line in logs(machine.receive(heard(50, f"10.0.{n // 250}.{n % 250 + 1}"), n / 1000))]
     assert len(lines) == MAX_SOURCES
@@ -556,11 +556,11 @@ def test_a_second_burst_follows_a_lower_advert_after_its_own_delay():
         ({"lower_prio_no_advert": True, "garp": GarpPolicy(lower_prio_repeat=0)}, []),
     ],
 )
-def test_what_a_master_does_about_a_lower_advert_can_be_switched_off(changes, expected):
+def test_reactions_to_lower_priority_advert_can_be_disabled(changes, expected):
     assert acts(master(**changes).receive(heard(50), 0.5)) == [LowerPriority(HIGH), *expected]
 
 
-def test_without_lower_prio_advert_the_own_adverts_keep_their_time():
+def test_lower_prio_no_advert_keeps_advert_schedule():
     machine = master(lower_prio_no_advert=True, garp=GarpPolicy(delay_s=0.0, lower_prio_delay_s=0.0))
     machine.receive(heard(50), 0.5)
     assert machine.deadline() == 1.0
@@ -572,17 +572,17 @@ def test_the_second_burst_after_a_lower_advert_has_the_size_of_the_first():
     assert machine.expire(33.0) == [Announce(2)]
 
 
-# -- giving way -------------------------------------------------------------------------------------------------------
+# -- stepping down ----------------------------------------------------------------------------------------------------
 
 
-def test_a_master_gives_way_to_a_higher_priority():
+def test_master_steps_down_for_higher_priority():
     machine = master()
     assert machine.receive(heard(200), 0.5) == [
         Log(f"(VI_1) Master received advert from {HIGH} with higher priority 200, ours 100"),
         Log("(VI_1) Entering BACKUP STATE"),
-        Transition(MASTER, BACKUP, because(f"{HIGH} has priority 200")),
+        Transition(MASTER, BACKUP, because(f"preempted by {HIGH} (priority 200)")),
     ]
-    machine.receive(CLAIM, 0.501)  # the other one announces: there is no last word
+    machine.receive(CLAIM, 0.501)  # the new master announces, so no final advert is needed
     assert machine.deadline() == pytest.approx(0.5 + 3.609375)
     assert (machine.master_address, machine.master_priority) == (HIGH, 200)
 
@@ -594,7 +594,7 @@ def test_on_equal_priority_the_higher_address_wins():
     assert machine.state is BACKUP
 
 
-def test_on_equal_priority_the_lower_address_is_outranked():
+def test_master_stays_on_equal_priority_from_lower_address():
     machine = master()
     assert acts(machine.receive(heard(100, LOW), 0.5)) == [LowerPriority(LOW), SendAdvert(100), Announce(5)]
     assert machine.state is MASTER
@@ -608,7 +608,7 @@ def test_addresses_compare_as_numbers_not_as_text(own, other, state):
     assert machine.state is state
 
 
-def test_of_two_owners_the_lower_address_gives_way():
+def test_owner_with_lower_address_steps_down():
     machine = master(priority=255)
     machine.receive(heard(255, HIGH), 0.5)
     assert machine.state is BACKUP
@@ -616,18 +616,18 @@ def test_of_two_owners_the_lower_address_gives_way():
 
 @pytest.mark.parametrize(("priority", "state"), [(1, MASTER), (99, MASTER), (101, BACKUP), (255, BACKUP)])
 @pytest.mark.parametrize("source", [LOW, HIGH])
-def test_unequal_priorities_decide_whatever_the_addresses(priority, state, source):
+def test_unequal_priorities_decide_regardless_of_address(priority, state, source):
     machine = master()
     machine.receive(heard(priority, source), 0.5)
     assert machine.state is state
 
 
-def test_a_handing_over_master_may_send_one_more_advert():
+def test_higher_prio_send_advert_sends_advert_when_stepping_down():
     effects = acts(master(higher_prio_send_advert=True).receive(heard(200), 0.5))
     assert effects[:1] == [SendAdvert(100)]
 
 
-def test_a_master_that_was_there_all_along_is_told_that_there_were_two():
+def test_final_advert_is_sent_after_split_brain():
     machine = master()
     assert SendAdvert(100) not in machine.receive(heard(200), 0.5)
     assert machine.receive(heard(200), 1.2) == []
@@ -636,7 +636,7 @@ def test_a_master_that_was_there_all_along_is_told_that_there_were_two():
     assert machine.receive(heard(200), 1.6) == []
 
 
-def test_a_master_that_has_just_taken_over_needs_no_last_word():
+def test_no_final_advert_if_new_master_has_announced():
     machine = master()
     machine.receive(heard(200), 0.5)
     assert not any(isinstance(effect, SendAdvert) for effect in machine.receive(CLAIM, 0.501))
@@ -644,7 +644,7 @@ def test_a_master_that_has_just_taken_over_needs_no_last_word():
     assert machine.expire(1.6) == []
 
 
-def test_a_master_that_failed_tells_the_one_that_was_there_all_along_when_it_hears_it():
+def test_final_advert_is_sent_after_recovery_from_fault():
     machine = master()
     machine.receive(failing("eth0"), 1.0)
     machine.receive(failing(), 2.0)
@@ -656,7 +656,7 @@ def test_a_master_that_failed_tells_the_one_that_was_there_all_along_when_it_hea
 
 
 @pytest.mark.parametrize("priority", [220, 200])
-def test_no_last_word_makes_a_master_give_way(priority):
+def test_no_final_advert_if_it_would_make_master_step_down(priority):
     machine = master()
     machine.receive(heard(200, LOW), 0.5)
     machine.receive(SetPriority(priority), 0.6)
@@ -664,7 +664,7 @@ def test_no_last_word_makes_a_master_give_way(priority):
 
 
 @pytest.mark.parametrize("at", [1.5, 2.2])
-def test_a_master_that_failed_says_nothing_to_one_that_has_announced_itself(at):
+def test_no_final_advert_after_fault_if_new_master_has_announced(at):
     machine = master()
     machine.receive(failing("eth0"), 1.0)
     for now, given in sorted([(2.0, failing()), (2.5, heard(200)), (at, CLAIM)], key=lambda each: each[0]):
@@ -672,14 +672,14 @@ def test_a_master_that_failed_says_nothing_to_one_that_has_announced_itself(at):
     assert machine.expire(4.0) == []
 
 
-def test_an_address_that_is_used_is_not_announced():
+def test_use_of_vip_without_announcement_does_not_cancel_final_advert():
     machine = master()
     machine.receive(heard(200), 0.5)
     machine.receive(Claimed("10.0.0.240", bytes(6), announced=False), 0.501)
     assert machine.expire(1.5) == [SendAdvert(100)]
 
 
-def test_a_master_that_leaves_is_told_nothing_before_its_successor_takes_over():
+def test_no_final_advert_while_master_is_stopping():
     machine = master()
     machine.receive(heard(200), 0.5)
     machine.receive(heard(0), 1.4)
@@ -687,20 +687,20 @@ def test_a_master_that_leaves_is_told_nothing_before_its_successor_takes_over():
     assert machine.state is BACKUP
 
 
-def test_a_router_that_keeps_to_the_rfc_says_no_last_word():
+def test_lower_prio_no_advert_disables_final_advert():
     machine = master(lower_prio_no_advert=True)
     machine.receive(heard(200), 0.5)
     assert machine.expire(2.0) == []
 
 
-def test_a_router_whose_adverts_are_in_udp_says_no_last_word():
+def test_udp_transport_disables_final_advert():
     machine = master(transport=VrrpTransport(udp_port=1985))
     machine.receive(heard(200), 0.5)
     assert machine.expire(2.0) == []
 
 
 def claims(machine, since, until):
-    """Use the address ten times a second; return the master's lines and announcements, with their times."""
+    """Use the VIP ten times a second; return the master's log lines and announcements, with their times."""
     said, announced = [], []
     for tenth in range(round(since * 10), round(until * 10)):
         now = tenth / 10
@@ -713,18 +713,18 @@ def claims(machine, since, until):
     return said, announced
 
 
-def test_a_master_whose_address_another_uses_says_so_and_announces_it_again_more_and_more_rarely():
+def test_vip_conflict_is_logged_and_defended_with_backoff():
     machine = master()
     machine.expire(5.0)  # the second announcement of the takeover
     said, announced = claims(machine, 6.0, 37.0)
-    line = "(VI_1) 02:00:5e:00:01:33 uses 10.0.0.240 too"
-    assert said == [(6.0, line), *((at, f"{line} (99 more since the last line)") for at in (16.0, 26.0, 36.0))]
+    line = "(VI_1) host 02:00:5e:00:01:33 also uses VIP 10.0.0.240"
+    assert said == [(6.0, line), *((at, f"{line} (99 similar messages suppressed)") for at in (16.0, 26.0, 36.0))]
     assert announced == [7.0, 8.1, 10.1, 14.1, 22.1]
     machine.expire(38.5)
     assert claims(machine, 100.0, 103.0)[1] == [101.0, 102.1], "a new conflict"
 
 
-def test_a_master_whose_address_another_keeps_using_announces_it_every_ten_minutes_in_the_end():
+def test_vip_defence_backoff_is_capped_at_ten_minutes():
     machine, announced = master(), []
     machine.expire(5.0)
     for now in range(6, 3400):
@@ -735,14 +735,14 @@ def test_a_master_whose_address_another_keeps_using_announces_it_every_ten_minut
     assert pauses[-4:] == [512, 600, 600, 600]
 
 
-def test_a_claim_after_a_minute_of_silence_shortens_no_pause_that_is_not_over():
+def test_claim_after_a_minute_does_not_shorten_running_backoff():
     machine = master()
     machine.expire(5.0)
     assert claims(machine, 6.0, 71.0)[1][-2:] == [38.1, 70.1]
     assert claims(machine, 132.0, 140.0)[1] == [134.1]
 
 
-def test_a_master_that_is_answered_twice_announces_nothing_until_the_other_has_gone():
+def test_master_stops_announcing_after_two_counter_announcements_until_conflict_ends():
     machine, announced = master(garp=GarpPolicy(refresh_s=30.0)), []
     machine.expire(100.0)
     for now in range(101, 200):
@@ -752,11 +752,11 @@ def test_a_master_that_is_answered_twice_announces_nothing_until_the_other_has_g
     assert announced == [102, 104, 183, 190]
 
 
-@pytest.mark.parametrize(("away_s", "announced"), [(1.5, []), (4.0, [Announce(5)])])
-def test_a_master_that_stood_still_for_long_announces_its_addresses_if_it_stays_master(away_s, announced):
+@pytest.mark.parametrize(("stall_s", "announced"), [(1.5, []), (4.0, [Announce(5)])])
+def test_master_announces_vips_after_long_stall(stall_s, announced):
     machine = master()
     machine.expire(100.0)
-    assert machine.receive(Away(away_s), 104.0) == []
+    assert machine.receive(Away(stall_s), 104.0) == []
     assert [effect for effect in machine.expire(105.0) if isinstance(effect, Announce)] == []
     assert [effect for effect in machine.expire(105.3) if isinstance(effect, Announce)] == announced
 
@@ -765,43 +765,43 @@ def contests(effects):
     return [effect.reason for effect in effects if isinstance(effect, Contested)]
 
 
-def test_a_master_whose_address_another_uses_sends_one_mail_an_hour():
+def test_vip_conflict_alert_is_sent_once_an_hour():
     machine = master()
     machine.receive(CLAIM, 6.0)
-    assert contests(machine.expire(7.0)) == ["this node is master, and 02:00:5e:00:01:33 uses 10.0.0.240 too"]
+    assert contests(machine.expire(7.0)) == ["this node is master, but host 02:00:5e:00:01:33 also uses VIP 10.0.0.240"]
     machine.receive(CLAIM, 70.0)
     assert contests(machine.expire(71.0)) == []
     machine.receive(CLAIM, 4000.0)
     assert contests(machine.expire(4001.0)) == [
-        "this node is master, and 02:00:5e:00:01:33 uses 10.0.0.240 too (1 more since the last line)"
+        "this node is master, but host 02:00:5e:00:01:33 also uses VIP 10.0.0.240 (1 similar messages suppressed)"
     ]
 
 
-def test_a_master_with_another_hardware_address_is_named_with_the_former_one():
-    """After an announcement that another node made, that one would else be taken for the master's in the log."""
+def test_changed_master_mac_is_logged_with_previous_one():
+    """Otherwise, after an announcement by another node, the log would show that node's MAC address as the master's."""
     machine = master()
     machine.receive(heard(150), 0.5)
     machine.receive(CLAIM, 0.501)
     lines = [effect.text for effect in machine.receive(msgspec.structs.replace(CLAIM, hardware_address=bytes(6)), 60.0)]
-    addresses = "00:00:00:00:00:00, formerly 02:00:5e:00:01:33"
-    assert lines == [f"(VI_1) Master {machine.master_address} has the hardware address {addresses}"]
+    addresses = "00:00:00:00:00:00, previously 02:00:5e:00:01:33"
+    assert lines == [f"(VI_1) Master {machine.master_address} has MAC address {addresses}"]
 
 
 @pytest.mark.parametrize(("priority", "forged"), [(255, True), (254, False)])
-def test_a_master_is_named_with_its_hardware_address_and_doubted_if_it_owns_nothing(priority, forged):
+def test_master_mac_is_logged_and_false_owner_is_reported(priority, forged):
     machine = master()
     machine.receive(heard(priority), 0.5)
     effects = machine.receive(CLAIM, 0.501)
     assert machine.master_hardware_address == "02:00:5e:00:01:33"
     (line,) = [effect.text for effect in effects if isinstance(effect, Log)]
-    assert line == f"(VI_1) Master {machine.master_address} has the hardware address 02:00:5e:00:01:33"
-    doubt = f"{machine.master_address} (02:00:5e:00:01:33) is master with priority 255, and does not own the addresses"
+    assert line == f"(VI_1) Master {machine.master_address} has MAC address 02:00:5e:00:01:33"
+    doubt = f"{machine.master_address} (02:00:5e:00:01:33) is master with priority 255, but is not the address owner"
     assert contests(effects) == ([doubt] if forged else [])
-    assert machine.receive(CLAIM, 0.6) == [], "said once"
+    assert machine.receive(CLAIM, 0.6) == [], "logged only once"
 
 
 @pytest.mark.parametrize("priority", [200, 50])
-def test_a_former_master_that_still_lets_go_is_answered_and_not_reported(priority):
+def test_claim_by_previous_master_in_grace_period_is_defended_but_not_reported(priority):
     machine = backup()
     machine.receive(heard(priority), 0.5)
     machine.expire(5.0)
@@ -811,10 +811,10 @@ def test_a_former_master_that_still_lets_go_is_answered_and_not_reported(priorit
     assert Announce(1) in effects
     assert contests(effects) == []
     machine.receive(CLAIM, 6.2)
-    assert len(contests(machine.expire(15.0))) == 1, "it has not let go"
+    assert len(contests(machine.expire(15.0))) == 1, "it has not released the VIP"
 
 
-def test_a_rival_from_before_this_node_gave_way_is_not_reported_when_it_is_master_again():
+def test_claim_from_before_step_down_is_not_reported_after_next_takeover():
     machine = master()
     machine.receive(CLAIM, 3.0)
     machine.receive(heard(200), 3.5)
@@ -824,21 +824,21 @@ def test_a_rival_from_before_this_node_gave_way_is_not_reported_when_it_is_maste
     assert contests(machine.expire(9.2)) == []
 
 
-def test_where_nobody_was_master_whoever_uses_the_address_is_reported_at_once():
+def test_no_grace_period_without_previous_master():
     machine = backup()
     machine.expire(5.0)
     machine.receive(CLAIM, 5.003)
     assert len(contests(machine.expire(6.1))) == 1
 
 
-def test_whoever_takes_over_behind_his_announcement_is_not_contested():
+def test_announcement_followed_by_higher_priority_advert_is_not_defended():
     machine = master()
     machine.receive(CLAIM, 0.5)
     machine.receive(heard(200), 0.501)
     assert not [effect for effect in machine.expire(3.0) if isinstance(effect, Announce)]
 
 
-def test_a_router_that_gave_way_takes_over_again_when_the_other_leaves():
+def test_router_that_stepped_down_takes_over_when_master_stops():
     machine = master()
     machine.receive(heard(200), 0.5)
     machine.receive(heard(0), 0.6)
@@ -859,7 +859,7 @@ def test_a_backup_with_a_fault_sends_nothing():
     assert machine.deadline() is None
 
 
-def test_a_fault_of_a_master_announces_its_end_and_takes_the_addresses_away():
+def test_fault_of_master_sends_priority_0_and_releases_vips():
     machine = master()
     assert acts(machine.receive(failing("script failed"), 1.0)) == [
         SendAdvert(0),
@@ -877,7 +877,7 @@ def test_leaving_a_fault_leads_to_backup_and_a_full_wait():
     assert machine.deadline() == pytest.approx(10 + 3.609375)
 
 
-def test_several_causes_make_one_fault_that_ends_with_the_last():
+def test_fault_ends_when_last_cause_clears():
     machine = backup()
     assert acts(machine.receive(failing("a"), 1.0)) == [Transition(BACKUP, FAULT, because("a"))]
     assert machine.receive(failing("a", "b"), 2.0) == []
@@ -898,16 +898,16 @@ def test_a_recovery_without_a_fault_is_ignored():
     assert backup().receive(failing(), 1.0) == []
 
 
-def test_a_former_master_in_fault_does_not_name_itself_as_master():
+def test_previous_master_in_fault_does_not_report_itself_as_master():
     machine = master()
     machine.receive(failing("eth0"), 1.0)
     assert machine.master_address == ""
     machine.receive(failing(), 2.0)
     machine.expire(5.61)
-    assert str(machine.reason) == "no advert received for 3.61 s"
+    assert str(machine.reason) == "elected after 3.61 s without an advert from another master"
 
 
-def test_after_a_fault_the_wait_is_reckoned_with_the_own_interval():
+def test_wait_after_fault_uses_own_interval():
     machine = backup(version=3)
     machine.receive(heard(200, version=3, interval=40.0), 1.0)
     machine.receive(failing("eth0"), 2.0)
@@ -919,37 +919,37 @@ def test_after_a_fault_the_wait_is_reckoned_with_the_own_interval():
 
 
 @pytest.mark.parametrize("make", [backup, fault])
-def test_a_router_without_addresses_stops_at_once(make):
+def test_router_without_vips_stops_immediately(make):
     machine = make()
     before = machine.state
     assert machine.receive(Stop(), 1.0) == [Transition(before, INIT, because("stopped"))]
     assert machine.deadline() is None
 
 
-def test_a_master_leaves_with_priority_0_and_keeps_answering():
+def test_stopping_master_sends_priority_0_and_keeps_vips():
     machine = master()
     assert machine.receive(Stop(), 0.5) == [SendAdvert(0), Log("(VI_1) sent 0 priority")]
     assert machine.state is LEAVING
 
 
 @pytest.mark.parametrize(("interval", "wait"), [(1.0, 1.0), (0.1, 0.1), (30.0, 1.0)])
-def test_it_waits_for_the_successor_one_interval_and_at_most_a_second(interval, wait):
+def test_stopping_master_waits_one_interval_and_at_most_a_second(interval, wait):
     machine = leaving(advert_interval_s=interval)
     assert machine.deadline() == wait
     assert acts(machine.expire(wait)) == [Transition(MASTER, INIT, because("stopped"))]
 
 
 @pytest.mark.parametrize("given", [heard(50), heard(100, LOW), heard(100, HIGH), heard(200), Stop(), failing("eth0")])
-def test_a_successor_a_second_stop_or_a_fault_ends_the_wait(given):
+def test_new_master_second_stop_or_fault_ends_leaving(given):
     machine = leaving()
     assert machine.receive(given, 0.2) == [Transition(MASTER, INIT, because("stopped"))]
     assert (machine.state, machine.deadline()) == (INIT, None)
 
 
-@pytest.mark.parametrize("order", [Stop(), HandOver()])
-def test_an_advert_that_was_on_its_way_is_no_successor(order):
+@pytest.mark.parametrize("event", [Stop(), HandOver()])
+def test_advert_in_flight_is_not_treated_as_takeover(event):
     machine = master()
-    machine.receive(order, 0.5)
+    machine.receive(event, 0.5)
     assert machine.receive(heard(100), 0.502) == []
     assert machine.has_addresses
     assert machine.receive(heard(100), 0.51) != []
@@ -963,18 +963,18 @@ def test_a_stopped_router_may_start_again():
     assert machine.state is BACKUP
 
 
-# -- planned hand-over ------------------------------------------------------------------------------------------------
+# -- planned failover - ------------------------------------------------------------------------------------------------
 
 
-def test_a_hand_over_keeps_the_addresses_until_the_successor_s_advert_and_ends_as_backup():
+def test_planned_failover_keeps_vips_until_new_master_advertises():
     machine = master()
     assert acts(machine.receive(HandOver(), 0.5)) == [SendAdvert(0)]
     assert machine.state is HANDING_OVER
-    assert acts(machine.receive(heard(50), 0.6)) == [Transition(MASTER, BACKUP, because("handed over to 192.168.6.9"))]
+    assert acts(machine.receive(heard(50), 0.6)) == [Transition(MASTER, BACKUP, because("planned failover to 192.168.6.9"))]
     assert (machine.master_address, machine.master_priority) == ("192.168.6.9", 50)
 
 
-def test_it_does_not_preempt_after_a_hand_over():
+def test_no_preemption_after_planned_failover():
     machine = handing_over()
     machine.receive(heard(50), 0.2)
     assert machine.waiting == "handed_over"
@@ -984,10 +984,10 @@ def test_it_does_not_preempt_after_a_hand_over():
     assert machine.state is BACKUP
 
 
-def test_it_takes_over_when_the_successor_falls_silent_and_then_preempts_as_ever():
+def test_preemption_resumes_after_failover_target_times_out():
     machine = handing_over()
     machine.receive(heard(50), 0.2)
-    silent = because("master 192.168.6.9 was silent for 3.61 s: it died, or is cut off")
+    silent = because("master 192.168.6.9 timed out after 3.61 s: crash or network partition")
     assert Transition(BACKUP, MASTER, silent) in machine.expire(machine.deadline())
     machine.receive(heard(200), 9.0)
     before = machine.deadline()
@@ -1004,17 +1004,17 @@ def test_restore_allows_preemption_again():
     assert machine.deadline() == before
 
 
-@pytest.mark.parametrize("end", ["timer", "order"])
-def test_without_a_successor_it_stays_master_with_a_warning(end):
+@pytest.mark.parametrize("end", ["timer", "restore"])
+def test_planned_failover_without_takeover_is_aborted_with_warning(end):
     machine = handing_over()
     effects = machine.expire(1.2) if end == "timer" else machine.receive(Restore(), 0.5)
     assert acts(effects) == [SendAdvert(100), Deferral()]
-    assert "no other router takes over" in str(logs(effects))
+    assert "no other router took over" in str(logs(effects))
     assert machine.state is MASTER
     assert machine.deadline() is not None
 
 
-def test_a_fault_while_it_hands_over_takes_the_addresses_away():
+def test_fault_during_planned_failover_releases_vips():
     machine = handing_over()
     assert acts(machine.receive(failing("eth0"), 0.2)) == [Transition(MASTER, FAULT, because("eth0"))]
 
@@ -1031,7 +1031,7 @@ def test_a_version_3_backup_adopts_the_interval_of_its_master():
     assert machine.deadline() == pytest.approx(1.1 + 2 * 3.609375)
 
 
-def test_an_interval_of_0_does_not_stop_the_clock():
+def test_advertised_interval_of_0_still_gives_positive_timeout():
     machine = backup(version=3)
     machine.receive(heard(200, version=3, interval=0.0), 1.0)
     assert machine.deadline() > 1.0
@@ -1050,7 +1050,7 @@ def test_a_new_master_advertises_with_its_own_interval():
     assert (machine.state, machine.deadline(), machine.master_interval_s) == (MASTER, 3.0, 1.0)
 
 
-def test_a_lower_advert_that_is_not_followed_is_not_adopted():
+def test_interval_of_discarded_advert_is_not_adopted():
     machine = backup(version=3)
     machine.receive(heard(50, version=3, interval=0.1), 1.0)
     assert (machine.master_interval_s, machine.master_address) == (1.0, "")
@@ -1059,33 +1059,33 @@ def test_a_lower_advert_that_is_not_followed_is_not_adopted():
 # -- the sync group ---------------------------------------------------------------------------------------------------
 
 
-def test_a_member_asks_its_group_and_waits_again():
+def test_member_requests_master_from_group_and_waits_again():
     machine = backup(grouped=True)
     assert machine.expire(3.61) == [AskGroup()]
     assert (machine.state, machine.deadline()) == (BACKUP, pytest.approx(3.61 + 3.609375))
 
 
-def test_a_member_takes_over_when_the_group_orders_it():
+def test_member_takes_over_on_group_command():
     machine = backup(grouped=True)
     effects = acts(machine.receive(Order(MASTER), 1.0))
-    assert effects == [SendAdvert(100), Announce(5), Transition(BACKUP, MASTER, because("with its sync group"))]
+    assert effects == [SendAdvert(100), Announce(5), Transition(BACKUP, MASTER, because("followed its sync group"))]
 
 
-def test_a_member_gives_way_when_the_group_orders_it():
+def test_member_steps_down_on_group_command():
     machine = master(grouped=True)
     effects = acts(machine.receive(Order(BACKUP), 1.0))
-    assert effects == [Transition(MASTER, BACKUP, because("with its sync group"))]
+    assert effects == [Transition(MASTER, BACKUP, because("followed its sync group"))]
     assert machine.deadline() == pytest.approx(1.0 + 3.609375)
 
 
-def test_a_backup_that_is_ordered_to_be_one_waits_again():
+def test_backup_command_restarts_master_down_timer():
     machine = backup(grouped=True)
     assert machine.receive(Order(BACKUP), 2.0) == []
     assert machine.deadline() == pytest.approx(2.0 + 3.609375)
 
 
 @pytest.mark.parametrize("priority", [0, 50])
-def test_a_member_that_yields_with_its_group_does_not_take_an_outranked_router_for_the_master(priority):
+def test_member_stepping_down_with_group_does_not_adopt_lower_priority_sender(priority):
     machine = master(grouped=True, version=3)
     machine.receive(heard(priority, LOW, version=3, interval=40.0), 0.5)
     machine.receive(Order(BACKUP), 1.0)
@@ -1109,12 +1109,12 @@ def test_sent_and_received_adverts_are_counted():
     assert (counted.became_master, counted.released_master) == (1, 1)
 
 
-def test_a_graceful_stop_counts_as_released_and_as_priority_0():
+def test_graceful_stop_increments_released_and_priority_0_counters():
     counted = leaving().counters
     assert (counted.adverts_sent, counted.priority_zero_sent, counted.released_master) == (2, 1, 1)
 
 
-def test_a_fault_of_a_master_counts_as_released():
+def test_fault_of_master_increments_released_counter():
     machine = master()
     machine.receive(failing("eth0"), 1.0)
     assert (machine.counters.became_master, machine.counters.released_master) == (1, 1)
@@ -1156,10 +1156,10 @@ def without_plane(**changes):
 
 
 @pytest.mark.parametrize("changes", [{}, {"priority": 255, "starts_as_master": True}, {"starts_as_master": True}])
-def test_while_its_plane_is_not_ready_a_router_leaves_a_lower_master_alone_however_long_that_lasts(changes):
+def test_no_preemption_while_data_plane_is_not_ready(changes):
     machine = without_plane(**changes)
     lines = [line for second in range(1, 100) for line in logs(machine.receive(heard(50), float(second)))]
-    assert lines == [f"(VI_1) waits for its data plane before it takes over from {HIGH}"]
+    assert lines == [f"(VI_1) Waiting for the data plane before preempting {HIGH}"]
     assert (machine.state, machine.waiting) == (BACKUP, "data_plane")
     machine.receive(SetPlaneReady(True), 99.5)
     machine.receive(heard(50), 100.0)
@@ -1171,18 +1171,18 @@ def test_while_its_plane_is_not_ready_a_router_leaves_a_lower_master_alone_howev
     ("changes", "wait_s"),
     [({}, 3.609375), ({"starts_as_master": True}, 1 + 1 / 256), ({"starts_as_master": True, "grouped": True}, 3.609375)],
 )
-def test_a_router_declared_master_waits_no_longer_for_its_plane_than_it_does_at_a_start(changes, wait_s):
+def test_state_master_gets_short_first_wait_when_data_plane_becomes_ready(changes, wait_s):
     machine = without_plane(**changes)
     machine.receive(heard(50), 1.0)
     machine.receive(SetPlaneReady(True), 1.0)
     assert machine.deadline() == pytest.approx(1.0 + wait_s)
     machine.receive(heard(200), 1.1)
     machine.receive(SetPlaneReady(True), 1.1)
-    assert machine.deadline() == pytest.approx(1.1 + 3.609375), "a better master is followed as ever"
+    assert machine.deadline() == pytest.approx(1.1 + 3.609375), "a higher-priority master is followed as usual"
 
 
 @pytest.mark.parametrize("changes", [{}, {"priority": 255, "starts_as_master": True}, {"starts_as_master": True}])
-def test_without_any_other_master_it_takes_over_whether_its_plane_is_ready_or_not(changes):
+def test_takeover_without_master_does_not_wait_for_data_plane(changes):
     machine = without_plane(**changes)
     machine.expire(2.9)
     assert machine.state is BACKUP
@@ -1194,7 +1194,7 @@ def test_without_any_other_master_it_takes_over_whether_its_plane_is_ready_or_no
 
 
 @pytest.mark.parametrize("state", list(REACH))
-def test_a_changed_declaration_changes_no_state(state):
+def test_reload_changes_no_state(state):
     machine = REACH[state]()
     changed = instance(advert_interval_s=2.0, garp=GarpPolicy(refresh_s=3.0), addresses=())
     effects = machine.receive(Reconfigure(changed, grouped=True), 0.25)
@@ -1202,7 +1202,7 @@ def test_a_changed_declaration_changes_no_state(state):
     assert effects == []
 
 
-def test_a_master_uses_a_new_priority_and_new_intervals_at_once():
+def test_master_applies_new_priority_and_intervals_immediately():
     machine = master(garp=GarpPolicy(delay_s=0.0, refresh_s=7.0))
     machine.receive(Reconfigure(instance(advert_interval_s=3.0, garp=GarpPolicy(refresh_s=5.0)), grouped=False), 0.5)
     machine.receive(SetPriority(120), 0.5)
@@ -1210,7 +1210,7 @@ def test_a_master_uses_a_new_priority_and_new_intervals_at_once():
     assert machine.expire(5.5) == [Announce(1)]
 
 
-def test_reloads_in_a_row_do_not_keep_a_dead_master_alive():
+def test_repeated_reloads_do_not_delay_takeover():
     machine = backup()
     machine.receive(heard(200), 1.0)
     for tenth in range(11, 46):
@@ -1219,7 +1219,7 @@ def test_reloads_in_a_row_do_not_keep_a_dead_master_alive():
     assert machine.state is MASTER
 
 
-def test_a_new_identity_begins_as_backup_after_priority_0_of_the_old_one():
+def test_identity_change_sends_priority_0_and_restarts_as_backup():
     machine = master()
     assert acts(machine.receive(Restart("interface changed"), 2.0)) == [
         SendAdvert(0),
@@ -1229,7 +1229,7 @@ def test_a_new_identity_begins_as_backup_after_priority_0_of_the_old_one():
 
 
 @pytest.mark.parametrize("make", [router, backup, fault, leaving])
-def test_a_new_identity_of_a_router_that_is_not_master_is_no_change_of_state(make):
+def test_identity_change_keeps_state_unless_master(make):
     machine = make()
     before = machine.state
     assert machine.receive(Restart("interface changed"), 0.5) == []
@@ -1240,11 +1240,11 @@ HAS_ADDRESSES = {INIT: False, BACKUP: False, MASTER: True, FAULT: False, LEAVING
 
 
 @pytest.mark.parametrize("state", list(REACH))
-def test_addresses_stay_from_mastery_until_the_successor_s_advert(state):
+def test_vips_are_held_from_master_state_until_new_master_advertises(state):
     assert REACH[state]().has_addresses is HAS_ADDRESSES[state]
 
 
-# -- a master that is late --------------------------------------------------------------------------------------------
+# -- adaptive timeout ---- --------------------------------------------------------------------------------------------
 
 
 FAST = {"version": 3, "advert_interval_s": 0.01}
@@ -1255,21 +1255,21 @@ def fast(source=HIGH):
 
 
 def follow(machine, until, at=0.0):
-    """Let the machine hear a master every 10 ms; return the time of the last advert."""
+    """Deliver an advert every 10 ms; return the time of the last one."""
     while at < until - 1e-9:
         at += 0.01
         machine.receive(fast(), at)
     return at
 
 
-def test_a_master_that_was_late_and_not_dead_is_waited_for_longer():
+def test_late_advert_extends_master_down_timeout():
     machine = backup(**FAST)
     at = follow(machine, 1.0)
     usual = machine.master_down_s()
-    machine.expire(at + usual)  # the host of the master has stopped it …
+    machine.expire(at + usual)  # the master's host has paused it …
     assert machine.state is MASTER
-    (said,) = [text for text in logs(machine.receive(fast(), at + 0.09)) if "alive" in text]  # … for 90 ms
-    assert said == f"(VI_1) no advert from {HIGH} for 90 ms, and it is alive: it counts as down after 276 ms from now on"
+    (said,) = [text for text in logs(machine.receive(fast(), at + 0.09)) if "after a gap" in text]  # … for 90 ms
+    assert said == f"(VI_1) Advert from {HIGH} arrived after a gap of 90 ms: master-down timeout raised to 276 ms"
     assert machine.state is BACKUP
     at = follow(machine, 2.0, at + 0.09)
     machine.expire(at + 0.08)
@@ -1279,7 +1279,7 @@ def test_a_master_that_was_late_and_not_dead_is_waited_for_longer():
     assert machine.state is MASTER  # this time it is dead
 
 
-def test_what_was_learnt_of_a_late_master_is_forgotten():
+def test_extended_timeout_expires():
     machine = backup(**FAST)
     usual = machine.master_down_s()
     follow(machine, 0.1)
@@ -1289,7 +1289,7 @@ def test_what_was_learnt_of_a_late_master_is_forgotten():
     assert machine.master_down_s() == pytest.approx(usual)
 
 
-def test_of_several_silences_the_longest_counts_until_ten_minutes_after_the_last():
+def test_longest_gap_applies_until_ten_minutes_after_last_late_advert():
     machine = backup(**FAST)
     follow(machine, 0.1)
     for at in (0.18, 0.22, 500.0, 500.04, 1000.0):
@@ -1299,20 +1299,20 @@ def test_of_several_silences_the_longest_counts_until_ten_minutes_after_the_last
     assert machine.master_down_s() < 0.04
 
 
-def test_a_backup_waits_for_no_late_master_longer_than_a_fraction_of_a_second():
+def test_extended_timeout_is_capped():
     machine = backup(**FAST)
     machine.receive(fast(), follow(machine, 0.1) + 0.24)
     assert machine.master_down_s() == pytest.approx(0.3 + machine.skew_s())
 
 
-def test_where_one_advert_may_not_be_missing_those_in_time_are_not_late():
+def test_punctual_adverts_are_not_late_with_down_timer_adverts_1():
     machine = backup(**FAST, down_timer_adverts=1)
     usual = machine.master_down_s()
     follow(machine, 0.1)
     assert machine.master_down_s() == pytest.approx(usual)
 
 
-def test_a_master_that_shortens_its_interval_was_not_late():
+def test_shortened_interval_does_not_extend_timeout():
     machine = backup(**FAST)
     for at in (0.1, 0.2):
         machine.receive(heard(200, interval=0.1, version=3), at)
@@ -1321,7 +1321,7 @@ def test_a_master_that_shortens_its_interval_was_not_late():
 
 
 @pytest.mark.parametrize("silence_s", [0.02, 0.024, 0.3, 5.0])
-def test_lost_adverts_and_a_master_that_was_away_change_no_wait(silence_s):
+def test_short_gaps_and_outages_do_not_extend_timeout(silence_s):
     machine = backup(**FAST)
     usual = machine.master_down_s()
     at = follow(machine, 0.1)
@@ -1329,14 +1329,14 @@ def test_lost_adverts_and_a_master_that_was_away_change_no_wait(silence_s):
     assert machine.master_down_s() == pytest.approx(usual)
 
 
-def test_a_silence_of_one_master_says_nothing_of_another():
+def test_gap_between_different_masters_does_not_extend_timeout():
     machine = backup(**FAST)
     at = follow(machine, 0.1)
     machine.receive(fast("10.0.0.77"), at + 0.09)
     assert machine.master_down_s() < 0.04
 
 
-def test_with_longer_intervals_a_silence_changes_nothing():
+def test_gap_does_not_extend_timeout_with_longer_intervals():
     machine = backup(version=3, advert_interval_s=0.1)
     usual = machine.master_down_s()
     for at in (0.1, 0.2, 0.449):

@@ -56,7 +56,7 @@ ROUTERS = st.builds(
 
 
 def assert_consistent(before, machine, effects):
-    """What must hold after every step."""
+    """Assert the invariants that must hold after every step."""
     for effect in effects:
         if isinstance(effect, SendAdvert):
             last_word = before is machine.state is State.BACKUP and effect.priority == machine.priority
@@ -72,7 +72,7 @@ def assert_consistent(before, machine, effects):
 
 @settings(max_examples=400)
 @given(ROUTERS, STEPS)
-def test_no_sequence_of_inputs_at_any_times_confuses_a_router(machine, steps):
+def test_invariants_hold_for_random_inputs_and_times(machine, steps):
     now = 0.0
     assert_consistent(machine.state, machine, machine.receive(Start(), now))
     for item, pause, looks_at_the_clock in steps:

@@ -1,4 +1,4 @@
-"""Tests for every machine's table: consistency of the table, and a walk through all of its pairs."""
+"""Shared checks for transition tables: consistency, and coverage of every (state, symbol) pair."""
 
 from itertools import product
 
@@ -9,7 +9,7 @@ from relevo.fsm.base import diagram, find_rule
 
 
 class Recording(dict):
-    """A transition table that notes which pairs a machine looks up."""
+    """A transition table that records which pairs are looked up."""
 
     def __init__(self, table):
         super().__init__(table)
@@ -21,10 +21,10 @@ class Recording(dict):
 
 
 def walk(monkeypatch, kind, reach, feed):
-    """Bring a machine of this ``kind`` into each state, give it each symbol, and compare what follows with the table.
+    """Bring a state machine of this ``kind`` into each state, feed it each symbol, and compare the result with the table.
 
-    ``reach`` maps a state to a function that makes a machine there; ``feed`` gives a machine a symbol. Every pair of the
-    table must be met; every absent pair must raise.
+    ``reach`` maps a state to a function that builds a state machine in it; ``feed`` delivers a symbol. Every pair in the table
+    must be exercised, and every other pair must raise.
     """
     table = Recording(kind.TRANSITIONS)
     monkeypatch.setattr(kind, "TRANSITIONS", table)
@@ -44,14 +44,14 @@ def walk(monkeypatch, kind, reach, feed):
 
 
 def force(machine, timer, now=1000.0):
-    """Let ``timer`` fire, whether or not the machine would have set it."""
+    """Fire ``timer``, whether or not the state machine would have set it."""
     machine._timers.clear()
     machine._timers.set(timer, now)
     return machine.expire(now)
 
 
 def symbols_of(table):
-    """All symbols of a machine, also those that its table does not list."""
+    """Return all symbols of a state machine, including those that are not in its table."""
     return type(next(iter(table))[1])
 
 
@@ -68,7 +68,7 @@ def assert_sound(kind, start, states):
 
 
 def reachable(table, start):
-    """States that can follow ``start``, and those."""
+    """Return the states that are reachable from ``start``, including ``start``."""
     found, fresh = set(start), set(start)
     while fresh:
         fresh = {t for (state, _), rule in table.items() if state in fresh for t in rule.targets} - found

@@ -1,4 +1,4 @@
-"""Certificates for 127.0.0.1, made where openssl is installed."""
+"""Certificates for 127.0.0.1, generated with openssl if it is installed."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ ADDRESS = "127.0.43.1"
 
 @contextlib.contextmanager
 def server(handle: Callable[[socket.socket], None]) -> Iterator[Endpoint]:
-    """Serve every connection by ``handle`` until the block ends."""
+    """Handle every connection with ``handle`` until the block ends."""
     listener = socket.create_server((ADDRESS, 0), backlog=64)
     over = threading.Event()
 
@@ -27,7 +27,7 @@ def server(handle: Callable[[socket.socket], None]) -> Iterator[Endpoint]:
             try:
                 handle(sock)
             except OSError:
-                pass  # the prober hangs up when it has seen enough
+                pass  # the probe disconnects once it has a result
 
     def accept() -> None:
         while not over.is_set():
@@ -58,7 +58,7 @@ def read_request(sock: socket.socket) -> bytes:
 
 
 def answering(raw: bytes) -> Callable[[socket.socket], None]:
-    """Read a request, send ``raw``, end."""
+    """Read a request, send ``raw``, and close."""
 
     def handle(sock: socket.socket) -> None:
         read_request(sock)
@@ -68,7 +68,7 @@ def answering(raw: bytes) -> Callable[[socket.socket], None]:
 
 
 def forever(first: bytes, again: bytes, *, pause_s: float = 0.0, limit: int = 1 << 30) -> Callable[[socket.socket], None]:
-    """Send ``first``, then ``again`` and again, a gigabyte at most."""
+    """Send ``first``, then repeat ``again``, up to a gigabyte."""
 
     def handle(sock: socket.socket) -> None:
         read_request(sock)

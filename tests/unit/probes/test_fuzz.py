@@ -1,4 +1,4 @@
-"""Fuzzing of what servers answer to checks: each reply ends in a result or a wait for more, in bounded time and memory.
+"""Fuzzing of server replies: each reply ends in a result or a wait for more, in bounded time and memory.
 
 ``RELEVO_FUZZ`` sets the number of replies to each kind of check, a thousand by default, and ``RELEVO_SEED`` the seed.
 """
@@ -29,7 +29,7 @@ SEED = int(os.environ.get("RELEVO_SEED", "0"))
 PEAK_KB: Final = 20_000
 """Kilobytes by which the process may grow."""
 BATCH, BATCH_S = 1_000, 20
-"""Replies, and the seconds of processor time after which they hang."""
+"""The replies per batch, and the CPU seconds after which a batch is considered hung."""
 
 TARGET = Endpoint("192.0.2.1", 80)
 COMMON = {"timing": TIMING, "connect": TARGET, "connect_timeout_s": 1.0}
@@ -52,7 +52,7 @@ KINDS: dict[str, tuple[NetworkCheck, list[bytes]]] = {
 
 
 def answer(exchange: Exchange[NetworkCheck], reply: bytes, chance: random.Random) -> str:
-    """Give an exchange a reply in pieces, then its end; return how it ended."""
+    """Feed a reply to an exchange in pieces, then end the stream; return the outcome."""
     step, left = exchange.opened(), reply
     stream = exchange.opening.transport is Transport.STREAM
     while isinstance(step, bytes) and left:
@@ -61,7 +61,7 @@ def answer(exchange: Exchange[NetworkCheck], reply: bytes, chance: random.Random
     if isinstance(step, bytes):
         step = exchange.closed() if stream else exchange.expired()
     if isinstance(step, Result):
-        assert len(str(step.reason or "")) < 1_000, "a reason is for one line of the log"
+        assert len(str(step.reason or "")) < 1_000, "a reason must fit into one log line"
         assert str(step.reason or "").isprintable()
         return step.failure.name if step.failure else "passed"
     assert isinstance(step, Exchange)
@@ -70,7 +70,7 @@ def answer(exchange: Exchange[NetworkCheck], reply: bytes, chance: random.Random
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_reply_has_a_result(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(secrets, "randbelow", lambda _: 0)  # the identifier of the queries that are answered
+    monkeypatch.setattr(secrets, "randbelow", lambda _: 0)  # the query ID that the seed replies use
     check, seeds = KINDS[kind]
     outcomes: Counter[str] = Counter()
     before = 0

@@ -1,4 +1,4 @@
-"""HTTP_GET and SSL_GET against servers that are right, wrong, slow, endless or no web servers at all."""
+"""HTTP_GET and SSL_GET against servers that are correct, wrong, slow, endless, or not web servers at all."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def ask(raw: bytes, *urls: Url, **more: object) -> Result:
 
 
 def memory_of(check: HttpCheck) -> tuple[Result, int]:
-    """Probe in a process of its own; return the result and the bytes by which its memory has grown."""
+    """Probe in a separate process; return the result and its memory growth in bytes."""
     reader, writer = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -63,21 +63,21 @@ def memory_of(check: HttpCheck) -> tuple[Result, int]:
     return Result(Failure[failure] if failure else None, detail), int(grown) * 1024
 
 
-# -- right answers --------------------------------------------------------------------------------------------------------
+# -- valid responses ------------------------------------------------------------------------------------------------------
 
 
 def test_a_page_with_status_200_passes() -> None:
     assert ask(OK) == Result(detail="status 200")
 
 
-def test_an_answer_of_shoutcast_passes() -> None:
+def test_shoutcast_response_passes() -> None:
     assert ask(b"ICY 200 OK\r\nicy-name: radio\r\n\r\nmusic") == Result(detail="status 200")
 
 
 def test_a_page_with_the_right_digest_passes_and_with_a_wrong_one_fails() -> None:
     assert ask(OK, Url(path="/", digest=HELLO)).passed
     wrong = ask(OK, Url(path="/x", digest="0" * 32))
-    assert wrong == Result(Failure.DIGEST, f"{HELLO} for /x, wanted {'0' * 32}")
+    assert wrong == Result(Failure.DIGEST, f"{HELLO} for /x, expected {'0' * 32}")
 
 
 @pytest.mark.parametrize(
@@ -103,12 +103,12 @@ def test_status_codes_are_compared_with_their_ranges(status: int, codes: tuple[t
         assert result.failure is Failure.STATUS
 
 
-def test_a_wrong_status_names_what_was_wanted() -> None:
+def test_wrong_status_reports_expected_codes() -> None:
     url = Url(path="/p", status_codes=((200, 299), (404, 404)))
-    assert str(ask(b"HTTP/1.0 503 Busy\r\n\r\n", url).reason) == "status: 503 for /p, wanted 200-299 404"
+    assert str(ask(b"HTTP/1.0 503 Busy\r\n\r\n", url).reason) == "status: 503 for /p, expected 200-299 404"
 
 
-def test_a_digest_alone_accepts_any_status_and_both_must_hold_if_both_are_declared() -> None:
+def test_digest_alone_accepts_any_status_unless_status_code_is_set() -> None:
     missing = b"HTTP/1.0 404 Not Found\r\n\r\nhello"
     assert ask(missing, Url(path="/", digest=HELLO)).passed
     assert ask(missing, Url(path="/", digest=HELLO, status_codes=((200, 200),))).failure is Failure.STATUS
@@ -120,7 +120,7 @@ def test_a_status_passes_exactly_if_some_range_has_it(status: int, ranges: list[
     assert judge(url, Page(status)).passed == any(status in range(low, high + 1) for low, high in ranges)
 
 
-def test_a_chunked_body_is_put_together_for_the_digest() -> None:
+def test_chunked_body_is_decoded_for_digest() -> None:
     chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3;x=y\r\nllo\r\n0\r\nA: b\r\n\r\n"
     assert ask(chunked, Url(path="/", digest=HELLO)).passed
 
@@ -129,18 +129,18 @@ def test_a_body_that_ends_with_the_connection_is_read_to_its_end() -> None:
     assert ask(b"HTTP/1.0 200 OK\r\n\r\nhello", Url(path="/", digest=HELLO)).passed
 
 
-def test_interim_answers_are_passed_over() -> None:
+def test_interim_responses_are_skipped() -> None:
     assert ask(
         b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\n" + OK, Url(path="/", digest=HELLO)
     ).passed
 
 
-def test_an_answer_without_a_body_has_the_digest_of_nothing() -> None:
+def test_response_without_body_has_empty_digest() -> None:
     empty = hashlib.md5(b"").hexdigest()
     assert ask(b"HTTP/1.1 204 No Content\r\n\r\n", Url(path="/", digest=empty)).passed
 
 
-def test_every_page_must_be_right_and_the_first_wrong_one_is_named() -> None:
+def test_all_urls_must_pass_and_first_failure_is_reported() -> None:
     def by_path(sock: socket.socket) -> None:
         path = read_request(sock).split()[1]
         sock.sendall(b"HTTP/1.0 %d X\r\n\r\n" % (500 if path == b"/bad" else 200))
@@ -148,7 +148,7 @@ def test_every_page_must_be_right_and_the_first_wrong_one_is_named() -> None:
     with server(by_path) as target:
         assert probe(http(target, Url(path="/a"), Url(path="/b"))).passed
         result = probe(http(target, Url(path="/a"), Url(path="/bad"), Url(path="/worse")))
-    assert result == Result(Failure.STATUS, "500 for /bad, wanted 200-299")
+    assert result == Result(Failure.STATUS, "500 for /bad, expected 200-299")
 
 
 def request_of(**more: object) -> tuple[str, Endpoint]:
@@ -163,7 +163,7 @@ def request_of(**more: object) -> tuple[str, Endpoint]:
     return seen[0].decode(), target
 
 
-def test_the_request_names_host_and_version_as_the_protocol_wants() -> None:
+def test_request_has_host_header_and_configured_http_version() -> None:
     request, target = request_of()
     assert request.startswith("GET / HTTP/1.0\r\nUser-Agent: Relevo/")
     assert request.endswith(f"\r\nHost: {target}\r\n\r\n")
@@ -172,7 +172,7 @@ def test_the_request_names_host_and_version_as_the_protocol_wants() -> None:
     assert request.endswith(f"\r\nHost: {target}\r\nConnection: close\r\n\r\n")
 
 
-def test_a_virtualhost_is_sent_and_the_one_of_the_page_wins() -> None:
+def test_virtualhost_is_sent_and_url_setting_wins() -> None:
     assert "\r\nHost: www.example.com\r\n" in request_of(virtualhost="www.example.com")[0]
     seen: list[bytes] = []
 
@@ -186,7 +186,7 @@ def test_a_virtualhost_is_sent_and_the_one_of_the_page_wins() -> None:
     assert b"\r\nHost: page.example.com\r\n" in seen[0]
 
 
-def test_bindto_is_the_address_that_the_server_sees() -> None:
+def test_bindto_sets_source_address() -> None:
     seen: list[str] = []
 
     def handle(sock: socket.socket) -> None:
@@ -200,7 +200,7 @@ def test_bindto_is_the_address_that_the_server_sees() -> None:
     assert result.failure is Failure.LOCAL
 
 
-# -- odd answers that pass ------------------------------------------------------------------------------------------------
+# -- malformed responses that pass------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -209,7 +209,7 @@ def test_bindto_is_the_address_that_the_server_sees() -> None:
         b"HTTP/1.0 200 OK\n\nhello",
         b"HTTP/1.0 200 OK\nServer: old\n\nhello",
         b"HTTP/1.0 200\r\n\r\nhello",
-        b"HTTP/1.1 200 OK\r\nServer : blank before colon\r\n\r\nhello",
+        b"HTTP/1.1 200 OK\r\nServer : space before colon\r\n\r\nhello",
         b"HTTP/1.1 200 OK\r\nno colon at all\r\n\r\nhello",
         b"HTTP/1.1 200 OK\r\nX: \x00\x01\x02\r\n\r\nhello",
         b"HTTP/1.1 200 \xff\xfe odd reason\r\n\r\nhello",
@@ -219,17 +219,17 @@ def test_bindto_is_the_address_that_the_server_sees() -> None:
         b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Length: 6\r\n\r\nhello",
     ],
 )
-def test_an_odd_answer_with_a_status_line_passes_with_its_body(raw: bytes) -> None:
+def test_malformed_response_with_status_line_passes_with_its_body(raw: bytes) -> None:
     assert ask(raw).passed
     assert ask(raw, Url(path="/", digest=HELLO)).passed
 
 
-def test_an_answer_that_stops_amid_its_headers_still_has_a_status() -> None:
+def test_response_truncated_in_headers_still_has_status() -> None:
     assert ask(b"HTTP/1.0 200 OK\r\n").passed
     assert ask(b"HTTP/1.0 503 Busy\r\nServer").failure is Failure.STATUS
 
 
-def test_an_answer_in_single_bytes_passes() -> None:
+def test_response_in_single_bytes_passes() -> None:
     def drip(sock: socket.socket) -> None:
         read_request(sock)
         for byte in OK:
@@ -240,26 +240,29 @@ def test_an_answer_in_single_bytes_passes() -> None:
         assert probe(http(target, Url(path="/", digest=HELLO))).passed
 
 
-def test_a_status_of_four_digits_is_none() -> None:
+def test_four_digit_status_is_rejected() -> None:
     assert not ask(b"HTTP/1.1 2000 OK\r\n\r\nhello").passed
 
 
-# -- answers that fail ----------------------------------------------------------------------------------------------------
+# -- responses that fail --------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("raw", "detail"),
     [
-        (b"", "empty answer"),
-        (b"<html>no status line, as HTTP/0.9 had it</html>", "the answer begins with '<html>no status line, as HTTP/0.9 had it'"),
-        (b"SSH-2.0-OpenSSH_9.2\r\n", "the answer begins with 'SSH-2.0-OpenSSH_9.2\\r\\n'"),
-        (b"220 mail.example.com ESMTP\r\n", "the answer begins with '220 mail.example.com ESMTP\\r\\n'"),
-        (b"HTTP/1.1 OK\r\n\r\n", "the answer begins with 'HTTP/1.1 OK\\r\\n\\r\\n'"),
-        (b"HTTP/1.1 20\r\n\r\n", "the answer begins with 'HTTP/1.1 20\\r\\n\\r\\n'"),
-        (b"\x16\x03\x01\x00\xff", "the answer begins with '\\x16\\x03\\x01\\x00�'"),
+        (b"", "empty response"),
+        (
+            b"<html>no status line, as HTTP/0.9 had it</html>",
+            "the response begins with '<html>no status line, as HTTP/0.9 had it'",
+        ),
+        (b"SSH-2.0-OpenSSH_9.2\r\n", "the response begins with 'SSH-2.0-OpenSSH_9.2\\r\\n'"),
+        (b"220 mail.example.com ESMTP\r\n", "the response begins with '220 mail.example.com ESMTP\\r\\n'"),
+        (b"HTTP/1.1 OK\r\n\r\n", "the response begins with 'HTTP/1.1 OK\\r\\n\\r\\n'"),
+        (b"HTTP/1.1 20\r\n\r\n", "the response begins with 'HTTP/1.1 20\\r\\n\\r\\n'"),
+        (b"\x16\x03\x01\x00\xff", "the response begins with '\\x16\\x03\\x01\\x00�'"),
     ],
 )
-def test_an_answer_that_is_not_http_fails_with_its_beginning(raw: bytes, detail: str) -> None:
+def test_non_http_response_fails_and_is_quoted(raw: bytes, detail: str) -> None:
     assert ask(raw) == Result(Failure.PROTOCOL, detail)
 
 
@@ -271,10 +274,10 @@ def test_an_answer_that_is_not_http_fails_with_its_beginning(raw: bytes, detail:
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nnonsense\r\nhello\r\n",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"f" * 100_000,
     ],
-    ids=["short", "chunk cut", "no chunk", "chunk of unending length"],
+    ids=["short", "truncated chunk", "invalid chunk size", "endless chunk size"],
 )
-def test_a_body_with_broken_framing_has_no_digest(raw: bytes) -> None:
-    assert ask(raw, Url(path="/", digest=HELLO)) == Result(Failure.PROTOCOL, "broken framing of the body")
+def test_invalid_body_framing_fails_digest_check(raw: bytes) -> None:
+    assert ask(raw, Url(path="/", digest=HELLO)) == Result(Failure.PROTOCOL, "invalid body framing")
     assert ask(raw).passed  # the check has no digest
 
 
@@ -311,22 +314,22 @@ def test_a_server_that_resets_fails_with_reset() -> None:
     ],
     ids=["does not read", "does not answer", "drips headers", "drips nonsense"],
 )
-def test_all_of_a_probe_is_bounded_in_time(handle: Callable[[socket.socket], None]) -> None:
+def test_timeout_covers_whole_probe(handle: Callable[[socket.socket], None]) -> None:
     with server(handle) as target:
         begun = time.monotonic()
         result = asyncio.run(run_probe(http(target, timeout_s=0.3)))
         assert time.monotonic() - begun < 0.8
-    assert result == Result(Failure.TIMEOUT, because("no answer within 0.3 s"))
+    assert result == Result(Failure.TIMEOUT, because("no response within 0.3 s"))
 
 
-def test_a_dripping_body_is_bounded_in_time_if_it_is_read_and_does_not_matter_if_it_is_not() -> None:
+def test_slow_body_times_out_only_if_it_is_read() -> None:
     with server(forever(b"HTTP/1.1 200 OK\r\n\r\n", b"x", pause_s=0.02)) as target:
         assert probe(http(target, timeout_s=0.3)).passed
         result = probe(http(target, Url(path="/", digest=HELLO), timeout_s=0.3))
     assert result.failure is Failure.TIMEOUT
 
 
-# -- answers without end --------------------------------------------------------------------------------------------------
+# -- endless responses - --------------------------------------------------------------------------------------------------
 
 DIGESTED = Url(path="/", digest=HELLO)
 BIG = b"x" * (1 << 20)
@@ -341,17 +344,17 @@ BIG = b"x" * (1 << 20)
     ],
     ids=["headers", "a header", "a reason"],
 )
-def test_endless_headers_are_cut_off(front: bytes, again: bytes) -> None:
+def test_endless_headers_fail_as_too_large(front: bytes, again: bytes) -> None:
     with server(forever(front, again)) as target:
         result, grown = memory_of(http(target, timeout_s=5.0))
     assert result == Result(Failure.TOO_LARGE, "more than 65536 bytes of headers")
     assert grown < 16 << 20
 
 
-def test_endless_nonsense_is_cut_off() -> None:
+def test_endless_non_http_data_fails_early() -> None:
     with server(forever(b"", b"nonsense" * 1000)) as target:
         result, grown = memory_of(http(target, timeout_s=5.0))
-    assert result == Result(Failure.PROTOCOL, f"the answer begins with {'nonsense' * 5!r}")
+    assert result == Result(Failure.PROTOCOL, f"the response begins with {'nonsense' * 5!r}")
     assert grown < 16 << 20
 
 
@@ -372,15 +375,15 @@ def test_a_body_of_a_gigabyte_is_not_read_without_a_digest() -> None:
     ],
     ids=["with a length", "to the end", "chunked", "odd"],
 )
-def test_a_gigabyte_to_be_hashed_is_cut_off_and_costs_no_memory(front: bytes, again: bytes) -> None:
+def test_gigabyte_body_with_digest_fails_as_too_large_in_bounded_memory(front: bytes, again: bytes) -> None:
     with server(forever(front, again)) as target:
         result, grown = memory_of(http(target, DIGESTED, timeout_s=60.0))
     assert result == Result(Failure.TOO_LARGE, f"more than {MAX_BODY} bytes")
     assert grown < 16 << 20
 
 
-def test_a_body_in_chunks_of_one_byte_leaves_others_their_turn() -> None:
-    """The engine reads no more than that of a server before it looks at the others."""
+def test_body_in_one_byte_chunks_does_not_starve_other_probes() -> None:
+    """The engine reads at most ``READ_SIZE`` bytes from one server before it serves the others."""
     chunks = 10_000
     body = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * chunks + b"0\r\n\r\n"
     page = Url(path="/", digest=hashlib.md5(b"x" * chunks).hexdigest())
@@ -402,7 +405,7 @@ def test_a_body_in_chunks_of_one_byte_leaves_others_their_turn() -> None:
 
 
 @pytest.mark.parametrize(("page", "failure"), [(Url(path="/"), Failure.TIMEOUT), (DIGESTED, Failure.TOO_LARGE)])
-def test_endless_interim_answers_cost_little_memory(page: Url, failure: Failure) -> None:
+def test_endless_interim_responses_use_little_memory(page: Url, failure: Failure) -> None:
     interim = b"HTTP/1.1 103 Early Hints\r\n" + b"Link: %s\r\n" % (b"x" * 30_000) + b"\r\n"
     with server(forever(b"", interim)) as target:
         result, grown = memory_of(http(target, page, timeout_s=1.0))
@@ -436,7 +439,7 @@ def test_a_self_signed_server_passes_over_tls(tls: ssl.SSLContext) -> None:
         assert check.name == "SSL_GET"
 
 
-def test_the_name_is_sent_in_the_handshake_only_if_asked(tls: ssl.SSLContext) -> None:
+def test_sni_is_sent_only_with_enable_sni(tls: ssl.SSLContext) -> None:
     names: list[str | None] = []
     tls.sni_callback = lambda sock, name, context: names.append(name)  # type: ignore[assignment]
     with server(secured(tls, answering(OK))) as target:
@@ -464,17 +467,17 @@ def test_a_server_over_tls_fails_a_plain_check(tls: ssl.SSLContext) -> None:
         assert probe(http(target)).failure in (Failure.PROTOCOL, Failure.RESET)
 
 
-def test_a_handshake_without_end_is_bounded_in_time() -> None:
+def test_stalled_handshake_times_out() -> None:
     with server(lambda sock: time.sleep(1.0)) as target:
-        assert probe(http(target, tls=True, timeout_s=0.3)) == Result(Failure.TIMEOUT, because("no answer within 0.3 s"))
+        assert probe(http(target, tls=True, timeout_s=0.3)) == Result(Failure.TIMEOUT, because("no response within 0.3 s"))
 
 
-def test_a_handshake_that_is_hung_up_on_fails() -> None:
+def test_disconnect_during_handshake_fails() -> None:
     with server(lambda sock: sock.recv(4096) and None) as target:
         assert probe(http(target, tls=True)).failure in (Failure.RESET, Failure.TLS)
 
 
-def test_endless_headers_over_tls_are_cut_off(tls: ssl.SSLContext) -> None:
+def test_endless_headers_over_tls_fail_as_too_large(tls: ssl.SSLContext) -> None:
     with server(secured(tls, forever(b"HTTP/1.1 200 OK\r\n", b"X-Header: value\r\n" * 1000))) as target:
         result, grown = memory_of(http(target, tls=True, timeout_s=5.0))
     assert result.failure is Failure.TOO_LARGE
@@ -494,7 +497,7 @@ def test_probes_of_every_outcome_leave_no_descriptor_open(tls: ssl.SSLContext) -
     ):
         checks = [http(good), http(odd), http(slow, timeout_s=0.02), http(secure, tls=True), http(secure)]
         checks.append(http(good, tls=True, timeout_s=0.05))
-        asyncio.run(run_probe(checks[3]))  # what the TLS library opens once
+        asyncio.run(run_probe(checks[3]))  # open the files that the TLS library keeps open
         asyncio.run(round_(checks))
         deadline = time.monotonic() + 5
         targets = {str(t.port) for t in (good, odd, slow, secure)}
@@ -515,7 +518,7 @@ def connections_to(ports: set[str]) -> list[str]:
     return [row[2] for row in rows if str(int(row[2].split(":")[1], 16)) in ports and f"socket:[{row[9]}]" in inodes]
 
 
-def test_every_failure_that_a_probe_can_name_is_produced_by_some_test() -> None:
+def test_every_failure_kind_is_covered_by_a_test() -> None:
     here = Path(__file__).parent
     names = (
         "test_http.py",

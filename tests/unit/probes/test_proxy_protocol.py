@@ -1,4 +1,4 @@
-"""Checks of servers that want the PROXY header: it comes before everything else, and names the one who asks."""
+"""Checks with the PROXY protocol: the header is sent first, and names the probe's own address as the client."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def smtp(target: Endpoint) -> SmtpCheck:
 
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize(("check", "then"), [(tcp, b""), (http, b"GET / HTTP"), (smtp, b"")])
-def test_the_first_bytes_say_who_asks(check: object, then: bytes, version: int) -> None:
+def test_header_is_sent_first_with_probe_address(check: object, then: bytes, version: int) -> None:
     seen: list[bytes] = []
     heard = threading.Event()
 
@@ -41,12 +41,12 @@ def test_the_first_bytes_say_who_asks(check: object, then: bytes, version: int) 
     assert seen == [b""]
 
 
-def test_a_datagram_has_the_header_and_the_question() -> None:
+def test_datagram_has_header_and_payload() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asked:
         asked.bind((ADDRESS, 0))
         asked.settimeout(10)
         target = Endpoint(*asked.getsockname())
-        check = UdpCheck(timing=TIMING, connect=target, connect_timeout_s=0.1, payload=b"question", proxy_protocol=2)
+        check = UdpCheck(timing=TIMING, connect=target, connect_timeout_s=0.1, payload=b"payload", proxy_protocol=2)
         asyncio.run(run_probe(check))
         data, sender = asked.recvfrom(1000)
-        assert data == header(2, Endpoint(*sender), target, stream=False) + b"question"
+        assert data == header(2, Endpoint(*sender), target, stream=False) + b"payload"

@@ -1,4 +1,4 @@
-"""Every kind of check that asks over the network has an exchange."""
+"""Every kind of network check has an exchange."""
 
 from typing import get_args
 
@@ -6,5 +6,5 @@ from relevo.model.checks import AskedCheck
 from relevo.probes import kinds
 
 
-def test_every_kind_of_check_that_asks_has_an_exchange():
+def test_every_network_check_has_an_exchange():
     assert kinds() == set(get_args(AskedCheck))

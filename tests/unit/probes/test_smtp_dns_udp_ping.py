@@ -1,4 +1,4 @@
-"""SMTP_CHECK, DNS_CHECK, UDP_CHECK, PING_CHECK and the text of HTTP_GET, against servers that are right and others."""
+"""SMTP_CHECK, DNS_CHECK, UDP_CHECK, PING_CHECK, AGENT_CHECK and the regex of HTTP_GET, against correct and faulty servers."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def smtp(target: Endpoint, **more: object) -> SmtpCheck:
 
 
 def saying(*answers: bytes) -> Callable[[socket.socket], None]:
-    """Say the first answer at once, and each further one after a line."""
+    """Send the first reply immediately, and each further one after reading a line."""
 
     def handle(sock: socket.socket) -> None:
         sock.sendall(answers[0])
@@ -68,7 +68,7 @@ def test_a_real_mail_server_passes() -> None:
         controller.stop()
 
 
-def test_the_server_is_greeted_by_the_declared_name() -> None:
+def test_helo_uses_configured_name() -> None:
     heard: list[bytes] = []
 
     def handle(sock: socket.socket) -> None:
@@ -92,12 +92,12 @@ def test_the_server_is_greeted_by_the_declared_name() -> None:
         (b"220 a\r\n", b"250 b\r\n", b"500 whatever\r\n"),
     ],
 )
-def test_right_answers_pass(answers: tuple[bytes, ...]) -> None:
+def test_valid_smtp_replies_pass(answers: tuple[bytes, ...]) -> None:
     with server(saying(*answers)) as target:
         assert probe(smtp(target)).passed
 
 
-def test_a_server_that_hangs_up_after_quit_passes() -> None:
+def test_disconnect_after_quit_passes() -> None:
     def handle(sock: socket.socket) -> None:
         sock.sendall(b"220 a\r\n")
         sock.recv(100)
@@ -111,20 +111,20 @@ def test_a_server_that_hangs_up_after_quit_passes() -> None:
 @pytest.mark.parametrize(
     ("answers", "failure", "detail"),
     [
-        ((b"554 go away\r\n",), Failure.STATUS, "554 after the greeting, wanted 220"),
-        ((b"220 a\r\n", b"421 busy\r\n"), Failure.STATUS, "421 after HELO, wanted 250"),
-        ((b"SSH-2.0-OpenSSH\r\n",), Failure.REPLY, "it begins with 'SSH-2.0-OpenSSH\\r\\n'"),
+        ((b"554 go away\r\n",), Failure.STATUS, "554 after the greeting, expected 220"),
+        ((b"220 a\r\n", b"421 busy\r\n"), Failure.STATUS, "421 after HELO, expected 250"),
+        ((b"SSH-2.0-OpenSSH\r\n",), Failure.REPLY, "the reply begins with 'SSH-2.0-OpenSSH\\r\\n'"),
         ((b"220-" + b"x" * 9000,), Failure.TOO_LARGE, "more than 8192 bytes after the greeting"),
-        ((b"",), Failure.TIMEOUT, "no answer within 0.5 s"),
-        ((b"220 never ends",), Failure.TIMEOUT, "no answer within 0.5 s"),
+        ((b"",), Failure.TIMEOUT, "no response within 0.5 s"),
+        ((b"220 never ends",), Failure.TIMEOUT, "no response within 0.5 s"),
     ],
 )
-def test_wrong_answers_fail(answers: tuple[bytes, ...], failure: Failure, detail: str) -> None:
+def test_invalid_smtp_replies_fail(answers: tuple[bytes, ...], failure: Failure, detail: str) -> None:
     with server(saying(*answers)) as target:
         assert probe(smtp(target)) == Result(failure, because(detail))
 
 
-def test_a_server_that_hangs_up_at_once_fails() -> None:
+def test_immediate_disconnect_fails() -> None:
     with server(lambda sock: None) as target:
         assert probe(smtp(target)).failure is Failure.RESET
 
@@ -134,7 +134,7 @@ def test_a_server_that_hangs_up_at_once_fails() -> None:
 
 @contextlib.contextmanager
 def datagrams(answer: Callable[[bytes], list[bytes]]) -> Iterator[Endpoint]:
-    """Answer every datagram by those that ``answer`` makes of it."""
+    """Reply to every datagram with the datagrams that ``answer`` returns for it."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.bind((ADDRESS, 0))
         sock.settimeout(0.05)
@@ -171,7 +171,7 @@ def response(data: bytes, code: int = 0) -> bytes:
     return bytes(DNS(id=query.id, qr=1, rd=1, ra=1, rcode=code, qd=query.qd))
 
 
-def test_a_name_server_passes_and_reads_the_question() -> None:
+def test_dns_check_sends_configured_query_and_passes() -> None:
     asked: list[tuple[bytes, int, int, int]] = []
 
     def answer(data: bytes) -> list[bytes]:
@@ -186,12 +186,12 @@ def test_a_name_server_passes_and_reads_the_question() -> None:
 
 
 @pytest.mark.parametrize(("code", "name"), [(2, "SERVFAIL"), (5, "REFUSED"), (9, "9")])
-def test_an_error_of_a_name_server_fails_by_its_name(code: int, name: str) -> None:
+def test_dns_error_is_reported_by_rcode_name(code: int, name: str) -> None:
     with datagrams(lambda data: [response(data, code)]) as target:
         assert probe(dns_check(target, domain="example.org")) == Result(Failure.STATUS, f"{name} for example.org")
 
 
-def test_answers_to_other_queries_and_queries_are_passed_over() -> None:
+def test_unrelated_dns_datagrams_are_ignored() -> None:
     def answer(data: bytes) -> list[bytes]:
         right = response(data)
         other = bytes([right[0] ^ 1]) + right[1:]
@@ -200,7 +200,7 @@ def test_answers_to_other_queries_and_queries_are_passed_over() -> None:
     with datagrams(answer) as target:
         assert probe(dns_check(target)).passed
     with datagrams(lambda data: [data, b"\xff" * 500]) as target:
-        assert probe(dns_check(target)) == Result(Failure.TIMEOUT, because("no answer within 0.5 s"))
+        assert probe(dns_check(target)) == Result(Failure.TIMEOUT, because("no response within 0.5 s"))
     assert probe(dns_check(closed_port())) == Result(Failure.REFUSED)
 
 
@@ -208,10 +208,10 @@ def udp(target: Endpoint, **more: object) -> UdpCheck:
     return UdpCheck(timing=TIMING, connect=target, connect_timeout_s=0.2, **more)  # type: ignore[arg-type]
 
 
-def test_a_datagram_that_is_not_refused_passes_when_the_time_is_over() -> None:
+def test_udp_check_passes_on_timeout_without_icmp_error() -> None:
     with datagrams(lambda data: []) as target:
         assert probe(udp(target)) == Result(detail="not refused")
-        assert probe(udp(target, require_reply=True)) == Result(Failure.TIMEOUT, because("no answer within 0.2 s"))
+        assert probe(udp(target, require_reply=True)) == Result(Failure.TIMEOUT, because("no response within 0.2 s"))
     assert probe(udp(closed_port())) == Result(Failure.REFUSED)
 
 
@@ -220,7 +220,7 @@ def test_a_datagram_that_is_not_refused_passes_when_the_time_is_over() -> None:
     [
         (b"\x01\x02\x03", {}, True),
         (b"\x01\x02\x03", {"reply": b"\x01\x02"}, True),
-        (b"\x01", {"reply": b"\x01\x02"}, True),  # as much is compared as both have
+        (b"\x01", {"reply": b"\x01\x02"}, True),  # compared up to the shorter length
         (b"\x01\x0f", {"reply": b"\x01\x00", "ignored": b"\x00\x0f"}, True),
         (b"\x01\x1f", {"reply": b"\x01\x00", "ignored": b"\x00\x0f"}, False),
         (b"\x02", {"reply": b"\x01"}, False),
@@ -260,13 +260,13 @@ def ping(address: str) -> PingCheck:
 
 @pytest.mark.skipif(not may_ping(), reason="net.ipv4.ping_group_range does not allow echo requests")
 @pytest.mark.parametrize("address", [ADDRESS, "::1"])
-def test_a_machine_that_is_there_answers(address: str) -> None:
+def test_ping_of_reachable_host_passes(address: str) -> None:
     if ":" in address and not Path("/proc/net/if_inet6").read_text():
         pytest.skip("no IPv6")
     assert probe(ping(address)) == Result()
 
 
-def test_an_answer_to_another_request_is_passed_over() -> None:
+def test_echo_reply_to_another_request_is_ignored() -> None:
     exchange = begin(ping(ADDRESS))
     request = exchange.opened()
     assert isinstance(request, bytes)
@@ -275,43 +275,43 @@ def test_an_answer_to_another_request_is_passed_over() -> None:
     assert exchange.received(b"\0" + request[1:]) == Result()
 
 
-# -- text of pages --------------------------------------------------------------------------------------------------------
+# -- regex ------- --------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
     ("more", "detail"),
     [
         ({"regex": "world"}, None),
-        ({"regex": "WORLD"}, "/ does not have 'WORLD'"),
+        ({"regex": "WORLD"}, "/ does not match 'WORLD'"),
         ({"regex": "WORLD", "regex_options": ("caseless",)}, None),
         ({"regex": r"\d+ of you\.$"}, None),
         ({"regex": "Hello.*you"}, None),
-        ({"regex": "world", "regex_no_match": True}, "/ has 'world'"),
+        ({"regex": "world", "regex_no_match": True}, "/ matches 'world'"),
         ({"regex": "moon", "regex_no_match": True}, None),
-        ({"regex": "Hello", "regex_min_offset": 1}, "/ does not have 'Hello'"),
-        ({"regex": "world", "regex_max_offset": 7}, "/ does not have 'world'"),
+        ({"regex": "Hello", "regex_min_offset": 1}, "/ does not match 'Hello'"),
+        ({"regex": "world", "regex_max_offset": 7}, "/ does not match 'world'"),
         ({"regex": "world", "regex_max_offset": 8}, None),
-        ({"regex": "x", "regex_min_offset": 10_000}, "/ does not have 'x'"),
+        ({"regex": "x", "regex_min_offset": 10_000}, "/ does not match 'x'"),
         ({"regex": "("}, "/ regex '(' is invalid at character 1: missing closing parenthesis"),
     ],
 )
-def test_the_text_of_a_page_is_searched(more: dict[str, object], detail: str | None) -> None:
+def test_regex_is_matched_against_body(more: dict[str, object], detail: str | None) -> None:
     with server(answering(HELLO)) as target:
         result = probe(http(target, Url(path="/", **more)))  # type: ignore[arg-type]
     assert result == (Result(detail="status 200") if detail is None else Result(Failure.REGEX, detail))
 
 
-def test_a_search_that_goes_back_and_forth_is_given_up() -> None:
+def test_catastrophic_backtracking_is_aborted() -> None:
     page = b"HTTP/1.0 200 OK\r\n\r\n" + b"a" * 5000 + b"b"
     with server(answering(page)) as target:
         begun = time.process_time()
         result = probe(http(target, Url(path="/", regex="^(a+)+c"), timeout_s=5.0))
         took_s = time.process_time() - begun
     assert (result.failure, took_s < 2.0) == (Failure.REGEX, True), result
-    assert "given up" in result.detail
+    assert "search aborted" in result.detail
 
 
-def test_the_status_is_compared_before_the_text() -> None:
+def test_status_is_checked_before_regex() -> None:
     with server(answering(HELLO.replace(b"200 OK", b"500 No"))) as target:
         assert probe(http(target, Url(path="/", regex="world"))).failure is Failure.STATUS
 
@@ -339,22 +339,22 @@ def share(percent: int, said: str) -> Result:
         (b"up 50% stopped # out of disk\n", Result(Failure.AGENT, "up 50% stopped # out of disk")),
         (b"fail\n", Result(Failure.AGENT, "fail")),
         (b"maint\n", Result(Failure.AGENT, "maint")),
-        (b"hello\n", Result(Failure.REPLY, "the agent says 'hello'")),
+        (b"hello\n", Result(Failure.REPLY, "unrecognised agent reply 'hello'")),
         (b"", Result(Failure.RESET, "the server closed the connection")),
         (b"x" * 9000, Result(Failure.TOO_LARGE, "more than 1024 bytes")),
     ],
 )
-def test_what_an_agent_says(line: bytes, result: Result) -> None:
+def test_agent_reply_is_parsed(line: bytes, result: Result) -> None:
     with server(lambda sock: sock.sendall(line)) as target:
         assert probe(agent(target)) == result
 
 
-def test_an_agent_is_sent_the_declared_line() -> None:
+def test_agent_is_sent_the_configured_line() -> None:
     with server(lambda sock: sock.sendall(b"up " + (b"10%" if sock.recv(100) == b"web1\n" else b"") + b"\n")) as target:
         assert probe(agent(target, send="web1")).weight == Weight(10, percent=True)
 
 
-# -- hostile answers ------------------------------------------------------------------------------------------------------
+# -- arbitrary replies ------------------------------------------------------------------------------------------------------
 
 EXCHANGES = [
     smtp(Endpoint(ADDRESS, 1)),
@@ -373,7 +373,7 @@ EXCHANGES = [
     )
 )
 @settings(max_examples=200, deadline=None)
-def test_no_answer_breaks_an_exchange(check: NetworkCheck, pieces: list[bytes]) -> None:
+def test_no_reply_breaks_an_exchange(check: NetworkCheck, pieces: list[bytes]) -> None:
     exchange: Exchange[NetworkCheck] = begin(check)
     step = exchange.opened()
     for piece in pieces:

@@ -1,4 +1,4 @@
-"""TCP_CHECK against servers of every temper."""
+"""TCP_CHECK and the probe engine."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_a_server_that_accepts_passes_and_receives_a_fin() -> None:
             if ends:
                 break
             time.sleep(0.01)
-    assert ends == [b""]  # an end, no reset
+    assert ends == [b""]  # a FIN, not a reset
 
 
 def test_a_closed_port_is_refused() -> None:
@@ -43,7 +43,7 @@ def test_a_closed_port_is_refused() -> None:
         assert probe(tcp(Endpoint(*sock.getsockname()))) == Result(Failure.REFUSED)
 
 
-def test_a_server_that_does_not_answer_fails_at_the_time_limit() -> None:
+def test_unresponsive_server_times_out() -> None:
     with socket.socket() as listener, socket.socket() as one, socket.socket() as two:
         listener.bind((ADDRESS, 0))
         listener.listen(0)
@@ -53,13 +53,13 @@ def test_a_server_that_does_not_answer_fails_at_the_time_limit() -> None:
         begun = time.monotonic()
         result = probe(tcp(Endpoint(*listener.getsockname()), 0.2))
         assert 0.2 <= time.monotonic() - begun < 1.0
-    assert result == Result(Failure.TIMEOUT, because("no answer within 0.2 s"))
-    assert str(result.reason) == "timeout: no answer within 0.2 s"
+    assert result == Result(Failure.TIMEOUT, because("no response within 0.2 s"))
+    assert str(result.reason) == "timeout: no response within 0.2 s"
 
 
 @pytest.mark.parametrize("answers", [True, False])
-def test_a_process_that_was_kept_waiting_does_not_blame_the_servers(answers: bool) -> None:
-    """More probes than are looked at in a batch; a server that answers none still fails, within its time once more."""
+def test_process_stall_does_not_fail_servers(answers: bool) -> None:
+    """With more probes than one poll handles. An unresponsive server still fails, after one more timeout."""
     number = engine.BATCH + 1
 
     async def work(target: Endpoint) -> list[Result]:
@@ -79,7 +79,7 @@ def test_a_process_that_was_kept_waiting_does_not_blame_the_servers(answers: boo
     assert {result.failure for result in results} == {None if answers else Failure.TIMEOUT}
 
 
-def test_checks_go_on_after_the_receiver_of_a_result_has_raised() -> None:
+def test_checks_continue_after_callback_raises() -> None:
     async def work(target: Endpoint) -> list[Result]:
         results: asyncio.Queue[Result] = asyncio.Queue()
 
@@ -99,7 +99,7 @@ def test_checks_go_on_after_the_receiver_of_a_result_has_raised() -> None:
         assert asyncio.run(work(Endpoint(*listener.getsockname()))) == [Result()] * 2
 
 
-def test_bindto_is_the_address_that_the_server_sees() -> None:
+def test_bindto_sets_source_address() -> None:
     seen: list[str] = []
     listener = socket.create_server((ADDRESS, 0))
     with listener:
@@ -110,7 +110,7 @@ def test_bindto_is_the_address_that_the_server_sees() -> None:
     assert seen == ["127.0.44.4"]
 
 
-def test_bindto_with_a_port_can_be_used_again_at_once() -> None:
+def test_bindto_port_can_be_reused_immediately() -> None:
     with socket.create_server(("127.0.44.4", 0)) as spare:
         port = spare.getsockname()[1]
     with server(lambda sock: None) as target:
@@ -120,8 +120,8 @@ def test_bindto_with_a_port_can_be_used_again_at_once() -> None:
         assert probe(tcp(target, bind=Endpoint("127.0.44.5", port))).passed
 
 
-def test_bindto_without_a_port_leaves_each_server_all_ports(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A port is in TIME_WAIT for a minute after a check, so that some 28 000 checks would use up those of the address."""
+def test_bindto_without_port_shares_local_ports_between_servers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A port stays in TIME_WAIT for a minute after a check, so about 28 000 checks would otherwise exhaust the ports."""
     with socket.create_server(("127.0.44.6", 0)) as spare:
         port = spare.getsockname()[1]
 
@@ -138,13 +138,13 @@ def test_bindto_without_a_port_leaves_each_server_all_ports(monkeypatch: pytest.
         assert [probe(tcp(target, bind=Endpoint("127.0.44.6"))) for target in (one, other)] == [Result()] * 2
 
 
-def test_an_address_that_is_not_here_cannot_be_bound_to_and_the_server_is_not_blamed() -> None:
+def test_missing_bindto_address_is_reported_as_not_run() -> None:
     result = probe(tcp(Endpoint(ADDRESS, 1), bind=Endpoint("192.0.2.77")))
-    assert result == Result.not_asked("this node has no free port for it, or not the address to ask from")
+    assert result == Result.not_asked("no free local port, or the source address is not on this node")
 
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS], ids=errno.errorcode.get)
-def test_a_node_without_room_for_a_socket_has_not_asked(monkeypatch: pytest.MonkeyPatch, number: int) -> None:
+def test_local_resource_exhaustion_is_reported_as_not_run(monkeypatch: pytest.MonkeyPatch, number: int) -> None:
     def refuse(*arguments: object) -> None:
         raise OSError(number, os.strerror(number))
 
@@ -153,7 +153,7 @@ def test_a_node_without_room_for_a_socket_has_not_asked(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize(("port", "is_seen"), [(3306, False), (3305, True)])
-def test_a_server_that_bans_who_does_not_log_in_never_hears_of_the_check(lone_host: None, port: int, is_seen: bool) -> None:
+def test_half_open_probe_hides_check_from_servers_that_ban_clients(lone_host: None, port: int, is_seen: bool) -> None:
     with socket.create_server((ADDRESS, port)) as listener:
         assert probe(tcp(Endpoint(ADDRESS, port))) == Result()
         with socket.create_connection((ADDRESS, port)) as client:
@@ -178,11 +178,11 @@ def test_a_server_that_bans_who_does_not_log_in_never_hears_of_the_check(lone_ho
     ],
     ids=repr,
 )
-def test_every_error_has_its_name(error: OSError, failure: Failure) -> None:
+def test_errno_maps_to_failure_kind(error: OSError, failure: Failure) -> None:
     assert failed(error).failure is failure
 
 
-def test_an_error_of_tls_is_named_by_its_reason() -> None:
+def test_tls_error_is_reported_by_its_reason() -> None:
     error = ssl.SSLError(1, "[SSL: WRONG_VERSION_NUMBER] wrong version number")
     error.reason = "WRONG_VERSION_NUMBER"  # as the library sets it
     assert failed(error) == Result(Failure.TLS, "WRONG_VERSION_NUMBER")
@@ -209,7 +209,7 @@ def test_a_thousand_probes_leave_no_descriptor_open() -> None:
         assert len(os.listdir("/proc/self/fd")) == before
 
 
-def test_after_an_event_the_engine_looks_by_the_clock_until_it_is_closed() -> None:
+def test_engine_polls_by_timer_after_an_event_until_closed() -> None:
     """Under load, a wake-up costs more than an event."""
 
     async def work() -> None:
@@ -226,7 +226,7 @@ def test_after_an_event_the_engine_looks_by_the_clock_until_it_is_closed() -> No
     asyncio.run(work())
 
 
-def test_ten_thousand_checks_that_cannot_even_begin_all_have_their_result(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ten_thousand_probes_that_fail_immediately_all_report_a_result(monkeypatch: pytest.MonkeyPatch) -> None:
     class Unreachable(socket.SocketType):
         def connect_ex(self, _address: object) -> int:
             return errno.ENETUNREACH
@@ -247,7 +247,7 @@ def test_ten_thousand_checks_that_cannot_even_begin_all_have_their_result(monkey
     assert asyncio.run(work()) == 10_000
 
 
-def test_a_probe_that_is_cancelled_has_no_result_and_those_that_wait_get_its_place(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cancelled_probe_has_no_result_and_frees_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine, "MAX_PROBES", 1)
 
     async def work() -> list[tuple[str, Result]]:

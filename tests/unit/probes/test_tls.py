@@ -1,4 +1,4 @@
-"""Certificates of checks over TLS: those of servers are verified where the file says so, and ours are shown."""
+"""Certificates in TLS checks: server certificates are verified if configured, and the client certificate is sent."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from tests.unit.probes.test_http import OK, secured
 OF_SERVERS: Final = {
     "valid": (-DAY, 80 * DAY),
     "five days left": (-85 * DAY, 5 * DAY),
-    "ended": (-90 * DAY, -DAY),
+    "expired": (-90 * DAY, -DAY),
     "not valid yet": (DAY, 90 * DAY),
 }
 
@@ -53,7 +53,7 @@ def ask(serving: ssl.SSLContext, tls: TlsContexts, **more: object) -> Result:
 
 
 def serving(files: tuple[str, str], *, wants: str = "") -> ssl.SSLContext:
-    """Return the settings of a server with that certificate; it ``wants`` one that this authority has signed."""
+    """Return a server context with this certificate. If ``wants`` is set, it requires a client certificate from that CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*files)
     if wants:
@@ -62,7 +62,7 @@ def serving(files: tuple[str, str], *, wants: str = "") -> ssl.SSLContext:
     return context
 
 
-def test_a_certificate_of_the_authority_passes_if_the_name_is_right(files: tuple[str, str]) -> None:
+def test_certificate_from_ca_passes_if_name_matches(files: tuple[str, str]) -> None:
     tls = contexts(authorities=files[0])
     assert ask(serving(files), tls, verify=True).passed
     assert ask(serving(files), tls, verify=True, virtualhost="localhost").passed
@@ -71,7 +71,7 @@ def test_a_certificate_of_the_authority_passes_if_the_name_is_right(files: tuple
     assert "www.example.com" in wrong.detail
 
 
-def test_files_that_were_saved_as_utf_16_are_read_or_named(files: tuple[str, str], tmp_path: Path) -> None:
+def test_utf_16_files_are_read_or_reported(files: tuple[str, str], tmp_path: Path) -> None:
     for name, file in zip(("certificate", "key"), files, strict=True):
         (tmp_path / name).write_bytes(codecs.BOM_UTF16_LE + Path(file).read_text().encode("utf-16-le"))
     assert contexts(certificate=str(tmp_path / "certificate"), key=str(tmp_path / "key")).problems == []
@@ -81,21 +81,21 @@ def test_files_that_were_saved_as_utf_16_are_read_or_named(files: tuple[str, str
     )
 
 
-def test_a_certificate_of_another_authority_fails_only_if_it_is_verified(files: tuple[str, str], tmp_path: Path) -> None:
+def test_certificate_from_other_ca_fails_only_with_verify(files: tuple[str, str], tmp_path: Path) -> None:
     tls = contexts(authorities=files[0])
     other = serving(self_signed(tmp_path))
     assert ask(other, tls, verify=True) == Result(Failure.TLS, "certificate: self-signed certificate")
     assert ask(other, tls, verify=False).passed
 
 
-def test_a_server_that_wants_a_certificate_gets_ours(files: tuple[str, str]) -> None:
+def test_client_certificate_is_sent_when_required(files: tuple[str, str]) -> None:
     picky = serving(files, wants=files[0])
     assert ask(picky, contexts(certificate=files[0], key=files[1])).passed
     assert ask(picky, contexts()).failure in (Failure.TLS, Failure.RESET)
 
 
-def test_a_server_may_shake_hands_again_before_it_answers(files: tuple[str, str]) -> None:
-    """Apache does with TLS 1.2, where a page wants a certificate and the site does not (SSLVerifyClient in a Location)."""
+def test_server_may_renegotiate_before_responding(files: tuple[str, str]) -> None:
+    """Apache does this with TLS 1.2 if only one page requires a client certificate (SSLVerifyClient in a Location)."""
     with socket.create_server((ADDRESS, 0)) as spare:
         target = Endpoint(*spare.getsockname())
     command = [program("openssl"), "s_server", "-accept", str(target), "-cert", files[0], "-key", files[1], "-tls1_2", "-msg"]
@@ -109,7 +109,7 @@ def test_a_server_may_shake_hands_again_before_it_answers(files: tuple[str, str]
                 await apache.stdout.readuntil(b"ACCEPT")
                 asked = asyncio.create_task(run_probe(http(target, tls=True, timeout_s=5.0)))
                 await apache.stdout.readuntil(b"\r\n\r\n")
-                apache.stdin.write(b"R\n")  # which asks for another handshake, with a certificate
+                apache.stdin.write(b"R\n")  # requests a renegotiation with a client certificate
                 await apache.stdout.readuntil(b"ClientHello")
                 apache.stdin.write(b"HTTP/1.0 200 OK\r\n\r\n")
                 return await asked
@@ -127,12 +127,12 @@ def test_the_key_may_have_a_password_and_be_in_the_same_file(files: tuple[str, s
     picky = serving(files, wants=files[0])
     assert ask(picky, contexts(certificate=str(both), password="sesame")).passed
     wrong = contexts(certificate=str(both), password="other")
-    assert [problem.partition(":")[0] for problem in wrong.problems] == ["certificate"]
+    assert [problem.partition(":")[0] for problem in wrong.problems] == ["cannot load certificate"]
     assert "sesame" not in repr(TlsClient(password="sesame")) + repr(TlsFiles(password="sesame"))
 
 
 @pytest.mark.parametrize("content", [b"", b"no certificate\n", b"\0" * 70_000, b"x" * (2 << 20), None])
-def test_files_that_cannot_be_used_are_reported_and_servers_stay(files: tuple[str, str], tmp_path: Path, content: bytes) -> None:
+def test_unusable_files_are_reported_and_checks_still_pass(files: tuple[str, str], tmp_path: Path, content: bytes) -> None:
     broken = tmp_path / "broken.pem"
     if content is not None:
         broken.write_bytes(content)
@@ -141,19 +141,19 @@ def test_files_that_cannot_be_used_are_reported_and_servers_stay(files: tuple[st
     assert tls.problems
 
 
-def test_the_authorities_of_the_system_are_read_only_if_a_check_needs_them() -> None:
+def test_system_cas_are_read_only_if_a_check_needs_them() -> None:
     assert read_tls_files(Configuration()) == TlsFiles()
     later = RealServer(endpoint=ANY, checks=(http(ANY, tls=True, verify=True),))
     service = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, discovered=later)
     assert read_tls_files(Configuration(virtual_servers=(service,))) != TlsFiles()
 
 
-def test_the_key_and_its_password_are_in_no_message() -> None:
+def test_key_and_password_are_not_in_repr() -> None:
     assert "hush" not in repr(TlsFiles(key=b"hush", password="hush"))
 
 
-def test_comments_in_any_script_stay_comments(files: tuple[str, str], tmp_path: Path) -> None:
-    """A bundle with a byte beyond ASCII ended the balancer once."""
+def test_non_ascii_comments_in_ca_bundle_are_ignored(files: tuple[str, str], tmp_path: Path) -> None:
+    """A non-ASCII byte in a bundle must not crash the balancer process."""
     bundle = tmp_path / "bundle.pem"
     bundle.write_bytes("# Főtanúsítvány\n".encode() + b"# \xff\n" + Path(files[0]).read_bytes())
     tls = contexts(authorities=str(bundle))
@@ -161,13 +161,13 @@ def test_comments_in_any_script_stay_comments(files: tuple[str, str], tmp_path: 
     assert ask(serving(files), tls, verify=True, virtualhost="localhost").passed
 
 
-def test_der_and_what_is_no_file_are_problems(files: tuple[str, str], tmp_path: Path) -> None:
+def test_der_file_and_non_regular_file_are_reported(files: tuple[str, str], tmp_path: Path) -> None:
     der, pipe = tmp_path / "ca.der", tmp_path / "pipe"
     subprocess.run([program("openssl"), "x509", "-in", files[0], "-outform", "DER", "-out", der], check=True, timeout=60)
     os.mkfifo(pipe)
     writer = os.open(pipe, os.O_RDWR)
     assert contexts(authorities=str(der)).problems
-    assert contexts(authorities=str(pipe)).problems == [f"{pipe} is not a file"]
+    assert contexts(authorities=str(pipe)).problems == [f"{pipe} is not a regular file"]
     os.close(writer)
 
 
@@ -177,7 +177,7 @@ def test_a_certificate_is_compared_with_the_name_in_the_host_header(files: tuple
 
 
 @pytest.mark.parametrize("what", OF_SERVERS)
-def test_a_check_notes_how_long_the_certificate_is_valid_and_passes_all_the_same(tmp_path: Path, what: str) -> None:
+def test_check_records_certificate_validity_and_still_passes(tmp_path: Path, what: str) -> None:
     begins_s, ends_s = OF_SERVERS[what]
     result = ask(serving(self_signed(tmp_path, begins_s=begins_s, ends_s=ends_s)), TlsContexts())
     assert result.passed
@@ -187,7 +187,7 @@ def test_a_check_notes_how_long_the_certificate_is_valid_and_passes_all_the_same
     assert result.certificate.ends_at == pytest.approx(time.time() + ends_s, abs=60)
 
 
-def test_of_the_certificates_of_several_pages_the_one_that_ends_first_counts(tmp_path: Path) -> None:
+def test_earliest_expiring_certificate_of_several_urls_is_reported(tmp_path: Path) -> None:
     contexts = {}
     for name, ends_s in (("one", 50 * DAY), ("two", DAY), ("three", 9 * DAY)):
         (tmp_path / name).mkdir()
@@ -205,7 +205,7 @@ def test_of_the_certificates_of_several_pages_the_one_that_ends_first_counts(tmp
     assert result.certificate.ends_at == pytest.approx(time.time() + DAY, abs=60)
 
 
-def test_a_certificate_is_read_once_however_often_it_is_shown(files: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_certificate_is_parsed_once(files: tuple[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
     read: list[bytes] = []
     monkeypatch.setattr(tls, "decode", lambda data: read.append(data) or decode(data))
     found = [ask(serving(files), TlsContexts()).certificate for _ in range(3)]
@@ -214,7 +214,7 @@ def test_a_certificate_is_read_once_however_often_it_is_shown(files: tuple[str, 
     assert tls.read_once(b"no certificate") is None
 
 
-def test_the_certificates_of_this_node_are_known_by_their_files(files: tuple[str, str], tmp_path: Path) -> None:
+def test_local_certificates_are_identified_by_file_name(files: tuple[str, str], tmp_path: Path) -> None:
     (tmp_path / "old").mkdir()
     (tmp_path / "new").mkdir()
     old, new = self_signed(tmp_path / "old", ends_s=-DAY)[0], self_signed(tmp_path / "new", ends_s=9 * DAY)[0]
