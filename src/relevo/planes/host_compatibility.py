@@ -99,6 +99,6 @@ def _of_bypassed_stack(rules: PacketRules, *, uses_nat: bool) -> Iterator[str]:
 def _of_answers(rules: PacketRules) -> Iterator[str]:
     """With the eBPF and proxy data planes, the kernel does not forward the servers' replies."""
     if rules.filters_forwarded:
-        yield "the firewall's forward rules do not apply to replies from servers: the data plane sends them itself"
+        yield "rules in the firewall's forward hook do not apply to replies from servers: the data plane sends them itself"
     if rules.routes_by_mark:
         yield "ip rules that match firewall marks (fwmark) do not apply to replies from servers"
