@@ -1,4 +1,4 @@
-"""Regular expressions of the distribution's library."""
+"""Regular expressions through libpcre2."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import pytest
 from relevo.host import pcre
 
 
-def test_a_pattern_that_is_forgotten_leaves_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With more expressions in a configuration than are kept, each search compiles one."""
+def test_discarded_pattern_frees_its_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    """If a configuration has more patterns than the cache holds, each search compiles one."""
     freed: list[str] = []
     library = pcre._library()
     for name in ("pcre2_code_free_8", "pcre2_match_data_free_8"):

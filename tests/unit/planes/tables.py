@@ -1,4 +1,4 @@
-"""Services and servers for the tests of the tables of user space."""
+"""Services and servers for the tests of the user-space service table."""
 
 from relevo.model import Endpoint, Protocol, ServiceKey
 from relevo.model.service_table import (
@@ -37,7 +37,7 @@ def server(name, weight=1, **changes):
 
 
 class Table:
-    """A table with one service, and what a caller does with it. Connections are opened at ``now``."""
+    """A table with one service, and shortcuts for its operations. Connections are opened at ``now``."""
 
     def __init__(self, *servers, key=KEY, **changes):
         self.now = 0.0
@@ -75,7 +75,7 @@ class Table:
         return self.table.open(self.service, address_number(client), 40000, self.now, **how)
 
     def pick(self, client="198.51.100.1", **how):
-        """Name of the server a new connection gets, ``-`` for a refusal."""
+        """Return the name of the server that a new connection gets, or ``-`` if it is rejected."""
         assignment = self.open(client, **how)
         return "-" if isinstance(assignment, PickRefusal) else named(assignment.server.entry.endpoint)
 

@@ -1,4 +1,4 @@
-"""Objects are made when a source is newer, and whole or not at all."""
+"""Objects are rebuilt atomically when a source is newer."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relevo.planes.build_objects import Target, build
 
 
 @pytest.mark.parametrize(
-    ("object_at", "last_step", "status", "content", "said"),
+    ("object_at", "last_step", "status", "content", "output"),
     [
         (None, ["true"], 0, "new", "compiling"),
         (1999, ["true"], 0, "new", "compiling"),
@@ -20,14 +20,14 @@ from relevo.planes.build_objects import Target, build
         (1999, ["/no/such/linker"], 1, "old", "/no/such/linker"),
     ],
 )
-def test_an_object(
+def test_stale_object_is_rebuilt_and_kept_on_failure(
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
     object_at: int | None,
     last_step: list[str],
     status: int,
     content: str,
-    said: str,
+    output: str,
 ) -> None:
     source, header, made = tmp_path / "source", tmp_path / "header", tmp_path / "objects/made"
     for file, text, at in ((source, "new", 1000), (header, "", 2000), (made, "old", object_at)):
@@ -37,4 +37,9 @@ def test_an_object(
             os.utime(file, (at, at))
     assert build([Target(made, (source, header), lambda fresh: [["cp", str(source), str(fresh)], last_step])]) == status
     printed = capsys.readouterr().err
-    assert (made.read_text(), list(made.parent.iterdir()), said in printed, bool(printed)) == (content, [made], True, bool(said))
+    assert (made.read_text(), list(made.parent.iterdir()), output in printed, bool(printed)) == (
+        content,
+        [made],
+        True,
+        bool(output),
+    )

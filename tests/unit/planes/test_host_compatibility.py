@@ -1,4 +1,4 @@
-"""What planes lack on a host: sentences for check, doctor, status and the log."""
+"""Host-specific limitations of the data planes, as shown by check, doctor, status and the log."""
 
 import pytest
 from scripts.host_features import FEATURES, Way
@@ -24,16 +24,16 @@ def served_by(forwarding, address="10.0.0.1"):
         ("ebpf", PacketRules(filters_forwarded=True, routes_by_mark=True), ["forward hook", "fwmark"]),
         ("ebpf", PacketRules(forwards=False, encrypts=True), []),
         ("ebpf", PacketRules(translates_sources=True, queues=True, encrypts_by_mark=True), ["MASQUERADE", "NFQUEUE", "VTI"]),
-        ("ebpf", PacketRules(filters_forwarded=True, encrypts=True), ["by lo", "forward hook"]),
+        ("ebpf", PacketRules(filters_forwarded=True, encrypts=True), ["input interface lo", "forward hook"]),
         ("ebpf", PacketRules(cloned_at=frozenset({"10.0.0.1"})), ["packet socket"]),
-        ("ebpf", PacketRules(polices_at=("eth0",)), ["ingress of eth0"]),
+        ("ebpf", PacketRules(polices_at=("eth0",)), ["ingress filters on eth0"]),
         ("proxy", PacketRules(routes_by_mark=True), ["terminates", "fwmark"]),
         ("ipvs", PacketRules(vrfs=("red",)), ["VRF red"]),
         ("ebpf", PacketRules(vrfs=("red",)), ["VRF red"]),
         ("proxy", PacketRules(vrfs=("red",)), ["VRF red", "terminates"]),
     ],
 )
-def test_what_a_plane_lacks_depends_on_the_rules_of_the_host(plane, rules, words):
+def test_limitations_depend_on_the_hosts_rules(plane, rules, words):
     said = list(lacking(plane, rules))
     assert len(said) == len(words)
     assert all(word in text for word, text in zip(words, said, strict=True))
@@ -42,7 +42,7 @@ def test_what_a_plane_lacks_depends_on_the_rules_of_the_host(plane, rules, words
 @pytest.mark.parametrize(
     ("address", "setting"), [("10.0.0.1", "net.ipv4.ip_forward"), ("fd00::1", "net.ipv6.conf.all.forwarding")]
 )
-def test_only_servers_by_nat_need_forwarding_and_that_of_their_version(address, setting):
+def test_only_nat_servers_need_forwarding_for_their_ip_version(address, setting):
     rules = PacketRules(forwards=False, forwards_ipv6=False)
     assert list(lacking("ipvs", rules, served_by(Forwarding.DR, address))) == []
     (said,) = lacking("ipvs", rules, served_by(Forwarding.NAT, address))
@@ -50,7 +50,7 @@ def test_only_servers_by_nat_need_forwarding_and_that_of_their_version(address, 
 
 
 @pytest.mark.parametrize(("field", "word"), [("alone_at", "SO_REUSEPORT"), ("cloned_at", "packet socket")])
-def test_a_server_of_this_node_whose_socket_cannot_be_chosen_is_told(field, word):
+def test_local_server_with_unassignable_socket_is_reported(field, word):
     assert list(lacking("ebpf", PacketRules(**{field: frozenset({"10.0.0.2"})}), served_by(Forwarding.NAT))) == []
     rules = PacketRules(**{field: frozenset({"10.0.0.1"})})
     (said,) = lacking("ebpf", rules, served_by(Forwarding.NAT))
@@ -59,13 +59,13 @@ def test_a_server_of_this_node_whose_socket_cannot_be_chosen_is_told(field, word
     assert list(lacking("ebpf", rules, served_by(Forwarding.DR))) == []
 
 
-def test_a_kernel_without_a_place_behind_the_filters_is_told():
+def test_kernel_without_netfilter_hook_is_reported():
     (said,) = lacking("ebpf", PacketRules(), problem="Linux 6.4 has it")
     assert "firewall does not apply" in said
     assert said.endswith("Linux 6.4 has it")
 
 
-def test_the_table_has_every_way_and_each_host_once():
+def test_feature_table_has_unique_keys_and_covers_every_support_level():
     keys = [feature.key for feature in FEATURES]
     assert len(keys) == len(set(keys)) >= 45
     assert {feature.ebpf for feature in FEATURES} == set(Way)
@@ -80,6 +80,6 @@ def test_the_table_has_every_way_and_each_host_once():
         (40_000, 41_000, range(1024, 40_000)),
     ],
 )
-def test_ports_for_clients_are_apart_from_the_kernels_own(low, high, expected):
+def test_snat_port_range_avoids_the_ephemeral_range(low, high, expected):
     found = choose(low, high)
     assert (len(found), list(found[:1])) == (len(expected), list(expected[:1]))

@@ -29,7 +29,7 @@ def test_servers_are_held_newest_first_and_observed_in_the_order_added():
     assert list(counters(table)) == ["A", "B", "C"]
 
 
-def test_a_server_that_is_added_again_is_first_and_counts_from_0():
+def test_re_added_server_is_first_and_starts_with_zero_counters():
     table = Table(server("A"), server("B"))
     table.picks(ONE, ONE)
     table.delete("A")
@@ -37,7 +37,7 @@ def test_a_server_that_is_added_again_is_first_and_counts_from_0():
     assert counters(table) == {"B": (1, 0, 1), "A": (0, 0, 0)}
 
 
-def test_the_bytes_of_a_service_include_those_of_servers_that_are_gone():
+def test_service_bytes_include_removed_servers():
     table = Table(server("A"), server("B"))
     for name, count in (("A", 500), ("B", 30)):
         table.server(name).bytes_in, table.server(name).bytes_out = count, 2 * count
@@ -46,7 +46,7 @@ def test_the_bytes_of_a_service_include_those_of_servers_that_are_gone():
     assert (state.traffic.bytes_in, state.traffic.bytes_out) == (530, 1060)
 
 
-def test_an_edited_server_stays_where_it_is_with_its_connections():
+def test_edited_server_keeps_its_position_and_connections():
     table = Table(server("A"), server("B"))
     table.picks(ONE, ONE)
     table.edit("A", 7)
@@ -61,7 +61,7 @@ PORT_0 = ServiceKey(Protocol.TCP, Endpoint("192.0.2.10", 0))
     ("operation", "reason"),
     [
         (AddService(entry()), "service already exists"),
-        (AddService(entry(PORT_0)), "a service of every port needs plane ipvs or ebpf"),
+        (AddService(entry(PORT_0)), "wildcard-port services require the ipvs or ebpf data plane"),
         (EditService(entry(OTHER)), "no such service"),
         (DeleteService(OTHER), "no such service"),
         (AddServer(OTHER, server("A")), "service not defined"),
@@ -72,7 +72,7 @@ PORT_0 = ServiceKey(Protocol.TCP, Endpoint("192.0.2.10", 0))
         (DeleteServer(KEY, at("B")), "no such destination"),
     ],
 )
-def test_an_impossible_operation_is_refused_with_its_reason_and_changes_nothing(operation, reason):
+def test_invalid_operation_is_rejected_and_changes_nothing(operation, reason):
     table = Table(server("A"))
     before = table.table.observe()
     assert table.apply(operation) == [reason]
@@ -80,7 +80,7 @@ def test_an_impossible_operation_is_refused_with_its_reason_and_changes_nothing(
     assert table.removed == []
 
 
-def test_operations_after_a_refused_one_are_carried_out():
+def test_operations_after_a_rejected_one_are_applied():
     table = Table()
     assert table.apply(DeleteServer(KEY, at("A")), AddServer(KEY, server("A"))) == ["no such destination"]
     assert list(counters(table)) == ["A"]
@@ -90,7 +90,7 @@ def test_an_unknown_operation_is_ignored():
     assert Table().apply(object()) == []
 
 
-def test_removed_servers_are_reported_with_their_service_too():
+def test_removal_callback_runs_for_deleted_server_and_service():
     table = Table(server("A"), server("B"))
     table.delete("A")
     assert table.removed == ["A"]
@@ -111,11 +111,11 @@ def test_a_service_gets_the_scheduler_it_names(scheduler):
     assert table.service.scheduler.flags == {"sh-port"}
 
 
-def test_a_scheduler_that_user_space_lacks_is_replaced_by_wlc():
+def test_unsupported_scheduler_is_replaced_by_wlc():
     assert type(Table(scheduler="dh").service.scheduler) is SCHEDULERS["wlc"]
 
 
-def test_an_exchanged_scheduler_has_the_servers():
+def test_new_scheduler_receives_existing_servers():
     table = Table(server("A", 1), server("B", 2), server("C", 3))
     table.edit_service(scheduler="wrr")
     assert table.picks(*[ONE] * 6) == "CCBCBA"
@@ -136,7 +136,7 @@ def test_the_scheduler_is_updated_when_a_server_is_added_edited_or_deleted(sched
     assert "C" in table.picks(*clients)
 
 
-def test_an_edit_that_keeps_the_scheduler_keeps_its_place():
+def test_edit_with_same_scheduler_keeps_round_robin_position():
     table = Table(server("A"), server("B"), server("C"))
     assert table.pick() == "C"
     table.edit_service(persistence_timeout_s=0)
@@ -162,7 +162,7 @@ def test_servers_that_were_tried_are_skipped_and_not_marked():
     assert not any(s.overloaded for s in table.service.servers)
 
 
-def test_a_tried_server_that_is_overloaded_stays_so():
+def test_tried_server_keeps_its_overload_flag():
     table = Table(server("A"), server("B", upper_threshold=1))
     assert table.pick() == "B"
     table.pick(tried=(table.server("B"),))
@@ -199,7 +199,7 @@ def test_a_datagram_flow_is_never_active():
     assert counters(table) == {"A": (0, 0, 1)}
 
 
-def test_traffic_of_a_service_is_that_of_its_servers_and_connections_outlive_them():
+def test_service_traffic_sums_servers_and_keeps_total_after_removal():
     table = Table(server("A"), server("B"))
     table.picks(ONE, TWO, THREE)
     table.server("A").bytes_in, table.server("B").bytes_in, table.server("B").bytes_out = 10, 5, 7
@@ -209,7 +209,7 @@ def test_traffic_of_a_service_is_that_of_its_servers_and_connections_outlive_the
     assert table.table.observe()[0].traffic.connections == 3
 
 
-def test_why_a_service_does_not_listen_is_shown():
+def test_listen_error_is_observed():
     table = Table()
     table.service.listening = "address in use"
     assert table.table.observe()[0].listening == "address in use"
@@ -219,7 +219,7 @@ def test_why_a_service_does_not_listen_is_shown():
 
 
 def closing(table, assignments):
-    """Close connections one by one; return after each whether another would be accepted, by the number open."""
+    """Close connections one by one; return, by the number still open, whether another would be accepted."""
     accepted = {}
     while assignments:
         table.table.close(assignments.pop())
@@ -242,7 +242,7 @@ def test_upper_8_alone_accepts_again_below_three_quarters():
 
 
 @pytest.mark.parametrize(("upper", "again"), [(1, 0), (2, 1), (3, 2), (4, 2), (5, 3), (100, 74)])
-def test_without_a_lower_threshold_it_is_the_upper_one_less_its_quarter(upper, again):
+def test_lower_threshold_defaults_to_three_quarters_of_upper(upper, again):
     table = Table(server("A", upper_threshold=upper))
     accepted = closing(table, [table.open() for _ in range(upper)])
     assert max(held for held, yes in accepted.items() if yes) == again
@@ -267,7 +267,7 @@ def test_edited_thresholds_take_effect_at_once(upper, lower, overloaded):
     assert table.server("A").overloaded is overloaded
 
 
-def test_overload_does_not_touch_a_client_with_a_template():
+def test_overload_does_not_affect_client_with_template():
     table = Table(server("A", upper_threshold=1), persistence_timeout_s=50)
     assert table.picks(ONE, TWO, ONE) == "A-A"
 
@@ -358,14 +358,14 @@ def test_a_template_is_kept_while_a_connection_of_the_client_is_open():
     assert table.server("B").templates == 0
 
 
-def test_a_quiesced_server_gets_nothing_new_from_its_clients_either():
+def test_quiesced_server_loses_its_persistent_clients():
     table = persistent("A", "B")
     assert table.pick(ONE) == "B"
     table.edit("B", 0)
     assert table.picks(ONE, TWO, THREE, ONE) == "AAAA"
 
 
-def test_removing_a_server_drops_its_templates_alone():
+def test_removing_a_server_drops_only_its_templates():
     table = persistent("A", "B")
     table.picks(ONE, TWO)
     table.delete("B")
@@ -400,7 +400,7 @@ def test_a_client_whose_server_is_dead_is_scheduled_again():
         ({"persistence_timeout_s": 0}, False),
     ],
 )
-def test_templates_survive_an_edit_that_leaves_their_meaning(changes, kept):
+def test_templates_survive_edit_unless_granularity_changes_or_persistence_ends(changes, kept):
     table = persistent("A", "B")
     assignment = table.open()
     table.edit_service(**changes)
@@ -438,7 +438,7 @@ STEPS = st.lists(
 
 
 @given(st.sampled_from(sorted(SCHEDULERS)), STEPS)
-def test_counters_are_those_of_the_open_connections(scheduler, steps):
+def test_counters_match_open_connections(scheduler, steps):
     table, assignments = Table(scheduler=scheduler, persistence_timeout_s=50), []
     for step, name, number, pause in steps:
         table.now += pause

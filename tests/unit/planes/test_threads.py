@@ -1,4 +1,4 @@
-"""Work in threads, and callers that give up."""
+"""Work in threads, and cancellation of the caller."""
 
 import asyncio
 import threading
@@ -6,8 +6,8 @@ import threading
 from relevo.planes.threads import in_thread
 
 
-def test_who_is_cancelled_keeps_his_lock_until_the_thread_has_ended():
-    """The next one would talk to the kernel by the same socket."""
+def test_cancelled_caller_holds_lock_until_thread_finishes():
+    """Otherwise the next caller would use the same netlink socket concurrently."""
     begun, go = threading.Event(), threading.Event()
 
     def work():
@@ -34,7 +34,7 @@ def test_who_is_cancelled_keeps_his_lock_until_the_thread_has_ended():
     asyncio.run(test())
 
 
-def test_results_and_errors_come_through():
+def test_results_and_exceptions_are_propagated():
     async def test():
         assert await in_thread(int, "7") == 7
         try:

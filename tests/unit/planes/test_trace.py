@@ -1,4 +1,4 @@
-"""A trace of the planes that schedule in user space agrees with where a connection then goes."""
+"""In the user-space data planes, a trace predicts the server that the connection then gets."""
 
 from __future__ import annotations
 
@@ -57,13 +57,13 @@ async def run(chance: random.Random) -> dict[Traced, int]:
     return seen
 
 
-def test_a_connection_goes_where_the_trace_said_in_random_cases() -> None:
+def test_trace_matches_actual_server_in_random_cases() -> None:
     seen = asyncio.run(run(random.Random(15)))
     assert min(seen[each] for each in (Traced.CONNECTION, Traced.TEMPLATE, Traced.SCHEDULER, Traced.NO_SERVER)) > CASES // 100, (
         seen
     )
 
 
-def test_what_no_service_takes_is_said_so() -> None:
+def test_trace_reports_no_service() -> None:
     flow = Flow(Endpoint("198.51.100.1", 1), KEY.endpoint)
     assert asyncio.run(MemoryPlane().trace(flow)).by is Traced.NO_SERVICE

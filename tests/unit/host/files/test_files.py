@@ -1,4 +1,4 @@
-"""Files: keys that only their owner reads, and PID files that are never half written."""
+"""Secret files, atomic writes, PID files, configuration files and access to the run directory."""
 
 import codecs
 import os
@@ -28,37 +28,37 @@ def key_file(folder: Path, content: bytes, mode: int = 0o600) -> str:
 
 
 @pytest.mark.parametrize("end", [b"", b"\n", b"\r\n"])
-def test_the_end_of_the_line_is_no_part_of_a_key(tmp_path: Path, end: bytes) -> None:
+def test_read_key_strips_trailing_newline(tmp_path: Path, end: bytes) -> None:
     assert read_key(key_file(tmp_path, b"k" * MIN_KEY + end)) == b"k" * MIN_KEY
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620])
-def test_a_key_that_others_may_read_is_refused_with_the_remedy(tmp_path: Path, mode: int) -> None:
+def test_key_accessible_to_others_is_rejected_with_chmod_hint(tmp_path: Path, mode: int) -> None:
     path = key_file(tmp_path, b"k" * MIN_KEY, mode)
-    with pytest.raises(HostError, match="others may read the key") as caught:
+    with pytest.raises(HostError, match="the key is accessible to other users") as caught:
         read_key(path)
     assert caught.value.hint == f"chmod 600 {path}"
 
 
 @pytest.mark.parametrize("length", [0, MIN_KEY - 1, MAX_KEY + 1])
-def test_a_key_that_is_too_short_or_too_long_is_refused_and_not_shown(tmp_path: Path, length: int) -> None:
-    with pytest.raises(HostError, match="a key has 16 to 4096 bytes") as caught:
+def test_key_of_invalid_length_is_rejected_without_showing_it(tmp_path: Path, length: int) -> None:
+    with pytest.raises(HostError, match="the key must be 16 to 4096 bytes long") as caught:
         read_key(key_file(tmp_path, b"s" * length))
     assert "sss" not in str(caught.value)
 
 
-def test_what_is_no_file_is_refused(tmp_path: Path) -> None:
+def test_read_key_rejects_missing_and_non_regular_files(tmp_path: Path) -> None:
     with pytest.raises(HostError, match="cannot read"):
         read_key(str(tmp_path / "missing"))
     with pytest.raises(HostError):
         read_key(str(tmp_path))
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe, 0o600)
-    with pytest.raises(HostError, match="is not a file"):
+    with pytest.raises(HostError, match="is not a regular file"):
         read_key(str(pipe))
 
 
-def test_a_pid_file_is_never_empty_and_a_device_stays_one(tmp_path):
+def test_pid_file_is_written_atomically_and_fifo_is_preserved(tmp_path):
     file = tmp_path / "pid"
     file.write_text("17\n")
     seen = set()
@@ -88,25 +88,25 @@ def test_a_pid_file_is_never_empty_and_a_device_stays_one(tmp_path):
 
 
 @pytest.mark.parametrize("path", ["/proc/version", "/proc/kmsg", "/sys/kernel/notes", "/dev/null", "/proc/self/environ"])
-def test_what_the_kernel_makes_is_no_configuration(tmp_path: Path, path: str) -> None:
+def test_pseudo_files_are_rejected_as_configuration(tmp_path: Path, path: str) -> None:
     link = tmp_path / "link.conf"
     link.symlink_to(path)
     for name in (path, str(link)):
-        with pytest.raises(ConfigurationError, match="the kernel's"):
+        with pytest.raises(ConfigurationError, match="files in /proc, /sys and /dev"):
             read_configuration(name)
         (included,) = read_included(name, str(tmp_path / "main.conf"))
         assert included.text == ""
-        assert "the kernel's" in included.error or included.missing or "executed" in included.error
+        assert "files in /proc, /sys and /dev" in included.error or included.missing or "executable" in included.error
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="not root: every file is this user's")
-def test_a_file_can_be_written_for_another_user(tmp_path: Path) -> None:
+@pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner requires root")
+def test_atomic_write_sets_owner_and_mode(tmp_path: Path) -> None:
     write_at_once(tmp_path / "file", b"x", 0o640, (1, 2))
     status = (tmp_path / "file").stat()
     assert (status.st_mode & 0o777, status.st_uid, status.st_gid) == (0o640, 1, 2)
 
 
-def test_a_file_that_cannot_be_replaced_leaves_no_part_of_the_new_one(tmp_path: Path) -> None:
+def test_failed_atomic_write_leaves_no_temporary_file(tmp_path: Path) -> None:
     (tmp_path / "folder").mkdir()
     with pytest.raises(OSError, match="directory"):
         write_at_once(tmp_path / "folder", b"x", 0o600)
@@ -114,87 +114,87 @@ def test_a_file_that_cannot_be_replaced_leaves_no_part_of_the_new_one(tmp_path: 
 
 
 @pytest.mark.parametrize("mode", [0o644, 0o640, 0o604, 0o660])
-def test_a_password_that_others_may_read_is_none(tmp_path: Path, mode: int) -> None:
+def test_password_accessible_to_others_is_rejected(tmp_path: Path, mode: int) -> None:
     file = tmp_path / "password"
     file.write_text("secret\r\n")
     file.chmod(0o600)
     assert read_password(str(file)) == "secret"
     file.chmod(mode)
-    with pytest.raises(HostError, match="others may read the password"):
+    with pytest.raises(HostError, match="the password is accessible to other users"):
         read_password(str(file))
 
 
-def test_a_password_that_is_no_text_is_none(tmp_path: Path) -> None:
+def test_password_with_invalid_utf_8_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_bytes(b"\xff")
     file.chmod(0o600)
-    with pytest.raises(HostError, match="line 1 has a byte that is no UTF-8"):
+    with pytest.raises(HostError, match="invalid UTF-8 in line 1"):
         read_password(str(file))
 
 
 WAYS = {
-    "with a mark": codecs.BOM_UTF8 + b"a secret of 24 letters+/\n",
+    "with BOM": codecs.BOM_UTF8 + b"a secret of 24 letters+/\n",
     "Windows": b"a secret of 24 letters+/\r\n",
     "UTF-16": codecs.BOM_UTF16_LE + "a secret of 24 letters+/\r\n".encode("utf-16-le"),
 }
 
 
 @pytest.mark.parametrize("data", WAYS.values(), ids=WAYS)
-def test_a_secret_is_the_same_however_its_file_is_saved(tmp_path: Path, data: bytes) -> None:
+def test_secret_is_independent_of_file_encoding(tmp_path: Path, data: bytes) -> None:
     file = key_file(tmp_path, data)
     assert (read_key(file), read_password(file)) == (b"a secret of 24 letters+/", "a secret of 24 letters+/")
     assert read_token(key_file(tmp_path, data.replace(b" ", b"."))) == "a.secret.of.24.letters+/"
 
 
-def test_a_password_is_one_line(tmp_path: Path) -> None:
+def test_password_must_be_a_single_line(tmp_path: Path) -> None:
     assert read_password(key_file(tmp_path, b" a b \r\n  \n\t\n")) == " a b "
     for wrong in (b"", b"\n", b" \n", b"one\ntwo\n", b"\nsecret\n"):
-        with pytest.raises(HostError, match="has to be the first line, and the only one"):
+        with pytest.raises(HostError, match="must be on the first line, with no other lines"):
             read_password(key_file(tmp_path, wrong))
 
 
 @pytest.mark.parametrize("key", [codecs.BOM_UTF8 + bytes(range(128, 160)), codecs.BOM_UTF16_LE + bytes(range(65, 97))])
-def test_a_key_of_any_bytes_stays_as_it_is(tmp_path: Path, key: bytes) -> None:
+def test_binary_key_is_returned_unchanged(tmp_path: Path, key: bytes) -> None:
     assert read_key(key_file(tmp_path, key)) == key
 
 
-def test_a_number_is_tracked_however_its_file_is_saved(tmp_path: Path) -> None:
+def test_track_file_value_is_independent_of_file_encoding(tmp_path: Path) -> None:
     for data in (b"-5\r\n", codecs.BOM_UTF8 + b"-5", codecs.BOM_UTF16_LE + "-5\r\n".encode("utf-16-le")):
         (tmp_path / "number").write_bytes(data)
         assert read_number(str(tmp_path / "number")) == -5
 
 
-def test_a_token_is_one_word_and_others_may_read_it(tmp_path: Path) -> None:
+def test_token_must_be_one_word_and_may_be_world_readable(tmp_path: Path) -> None:
     file = tmp_path / "token"
     file.write_text("abc.def\n")
     file.chmod(0o644)
     assert read_token(str(file)) == "abc.def"
     for wrong in ("", "two words", "two\nlines", "Größe"):
         file.write_text(wrong)
-        with pytest.raises(HostError, match="a token is one word"):
+        with pytest.raises(HostError, match="the token must be a single word"):
             read_token(str(file))
 
 
-def test_a_routing_table_whose_number_is_none_has_no_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_routing_table_with_invalid_id_is_ignored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "rt_tables"
     file.write_text("254 main\n0x12c dmz  # of the branch\n08 octal\n9x letters\n٣ arabic\n4294967296 large\n-1 negative\n")
     monkeypatch.setattr(host_facts, "_TABLE_NAMES", (str(file),))
     assert routing_tables() == {"main": 254, "dmz": 300}
 
 
-def test_a_client_makes_no_directory_for_a_daemon_that_does_not_run(tmp_path: Path) -> None:
+def test_client_does_not_create_missing_run_directory(tmp_path: Path) -> None:
     with pytest.raises(ControlError, match="no daemon is running"):
         ask_daemon(str(tmp_path / "none"), schema.Status())
     assert not (tmp_path / "none").exists()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may ask the daemons of others")
-def test_root_may_ask_the_daemon_of_another_user(tmp_path: Path) -> None:
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root may connect to another user's daemon")
+def test_root_may_connect_to_another_users_daemon(tmp_path: Path) -> None:
     os.chown(tmp_path, 65534, 65534)
     assert directory_of_daemon(str(tmp_path)) == tmp_path
 
 
-def test_where_others_can_write_no_daemon_is_asked(tmp_path: Path) -> None:
+def test_group_writable_run_directory_is_rejected(tmp_path: Path) -> None:
     tmp_path.chmod(0o770)
-    with pytest.raises(HostError, match="only its user can write to"):
+    with pytest.raises(HostError, match="only its owner can write to"):
         directory_of_daemon(str(tmp_path))

@@ -1,4 +1,4 @@
-"""Files that a configuration includes: patterns mean what they mean in a shell, and have an end."""
+"""Include patterns match as in a shell, within limits."""
 
 import glob
 import tempfile
@@ -26,7 +26,7 @@ def included(folder: Path, pattern: str) -> list[str]:
     "pattern",
     ["*.conf", "[ab].conf", ".*.conf", "sites/*/*.conf", "s*/./y/*", "**/*/*.conf", "a.conf", "sites/*/../x/*"],
 )
-def test_a_pattern_names_the_files_that_glob_finds(folder: Path, pattern: str) -> None:
+def test_pattern_matches_the_same_files_as_glob(folder: Path, pattern: str) -> None:
     paths = [file.path for file in read_included(pattern, str(folder / "main.conf"))]
     assert paths == sorted(glob.glob(f"{folder}/{pattern}"))
     assert paths
@@ -35,12 +35,12 @@ def test_a_pattern_names_the_files_that_glob_finds(folder: Path, pattern: str) -
 @pytest.mark.parametrize(
     ("limit", "most", "pattern", "reason"),
     [
-        ("MAX_LOOKED_AT", 5, "*/*/*", "the pattern leads to more than 5 names"),
-        ("MAX_ALTERNATIVES", 2, "*.conf", "it names more than 2 files"),
-        ("MAX_CONFIGURATION", 20, "*.conf", "its files have more than 20 characters"),
+        ("MAX_LOOKED_AT", 5, "*/*/*", "the pattern requires scanning more than 5 directory entries"),
+        ("MAX_ALTERNATIVES", 2, "*.conf", "the pattern matches more than 2 files"),
+        ("MAX_CONFIGURATION", 20, "*.conf", "the included files total more than 20 characters"),
     ],
 )
-def test_an_include_that_names_too_much_is_refused_as_a_whole(
+def test_include_over_a_limit_is_rejected_entirely(
     folder: Path, monkeypatch: pytest.MonkeyPatch, limit: str, most: int, pattern: str, reason: str
 ) -> None:
     monkeypatch.setattr(includes, limit, most)
@@ -49,19 +49,21 @@ def test_an_include_that_names_too_much_is_refused_as_a_whole(
 
 
 @pytest.mark.parametrize(("pattern", "names"), [("[^a].conf", "b"), ("[!a].conf", "b"), ("[[:lower:]].conf", "ab")])
-def test_brackets_mean_what_they_mean_to_the_c_library(folder: Path, pattern: str, names: str) -> None:
+def test_bracket_expressions_follow_fnmatch(folder: Path, pattern: str, names: str) -> None:
     assert included(folder, pattern) == [str(folder / f"{name}.conf") for name in names]
 
 
 @pytest.mark.parametrize("pattern", ["a.conf", "a*"])
-def test_the_folder_of_the_including_file_is_no_pattern(tmp_path: Path, pattern: str) -> None:
+def test_wildcards_in_the_including_directory_are_literal(tmp_path: Path, pattern: str) -> None:
     folder = tmp_path / "site[1]"
     folder.mkdir()
     (folder / "a.conf").write_text("")
     assert included(folder, pattern) == [str(folder / "a.conf")]
 
 
-def test_shared_memory_has_files_like_any_other(folder: Path) -> None:
+def test_dev_shm_is_allowed_but_other_dev_files_are_not(folder: Path) -> None:
     with tempfile.NamedTemporaryFile(dir="/dev/shm") as file:
         assert included(folder, file.name) == [file.name]
-    assert included(folder, "/dev/null") == ["/dev/null is the kernel's, and no configuration"]
+    assert included(folder, "/dev/null") == [
+        "cannot use /dev/null as a configuration file: files in /proc, /sys and /dev (except /dev/shm) are not allowed"
+    ]

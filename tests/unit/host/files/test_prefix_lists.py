@@ -1,4 +1,4 @@
-"""Lists of prefixes as they are published and saved."""
+"""Parsing of prefix lists in the notations and encodings of published block lists."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from relevo.host.files.prefix_notation import prefix_of
 
 
 @pytest.mark.parametrize(
-    ("line", "meant"),
+    ("line", "expected"),
     [
         ("192.0.2.7", "192.0.2.7"),
         ("192.0.2.0/24 ; SBL1", "192.0.2.0/24"),
@@ -39,9 +39,9 @@ from relevo.host.files.prefix_notation import prefix_of
         ("# 192.0.2.7", ""),
     ],
 )
-def test_a_line_means(line: str, meant: str) -> None:
+def test_line_notations_are_parsed(line: str, expected: str) -> None:
     tally = Tally()
-    assert list(prefixes_in(line.encode(), tally)) == [prefix_of(word.encode()) for word in meant.split()]
+    assert list(prefixes_in(line.encode(), tally)) == [prefix_of(word.encode()) for word in expected.split()]
     assert not tally.wrong
 
 
@@ -64,20 +64,20 @@ def test_a_line_means(line: str, meant: str) -> None:
         "192.0.2.7/-0",
     ],
 )
-def test_what_could_mean_something_else_is_wrong(line: str) -> None:
+def test_ambiguous_or_malformed_line_is_invalid(line: str) -> None:
     tally = Tally()
     assert list(prefixes_in(b"\n" + line.encode(), tally)) == []
-    assert (tally.mistakes(), tally.is_no_list) == ("line 2 has no address or prefix", True)
+    assert (tally.mistakes(), tally.is_no_list) == ("line 2 has no valid address or prefix", True)
 
 
 @given(st.lists(st.sampled_from([b"192.0.2.0", b"::", b"/", b"-", b" ", b"24", b"255.255.0.0", b"\xb2", b"\0", b"%", b"#"])))
-def test_no_line_raises(pieces: list[bytes]) -> None:
+def test_arbitrary_input_never_raises(pieces: list[bytes]) -> None:
     tally = Tally()
     assert len(list(prefixes_in(b"".join(pieces), tally))) == tally.prefixes
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
-def test_a_list_is_read_however_it_was_saved(tmp_path: Path, encoding: str) -> None:
+def test_list_is_independent_of_file_encoding(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "list").write_bytes("192.0.2.7\r\n192.0.2.8\r\n".encode(encoding))
     (lines,) = parts_of(str(tmp_path / "list"))
     assert lines.splitlines() == [b"192.0.2.7", b"192.0.2.8"]
@@ -86,14 +86,14 @@ def test_a_list_is_read_however_it_was_saved(tmp_path: Path, encoding: str) -> N
 @pytest.mark.parametrize(
     ("line", "addresses"), [("::/8", 2**120 - 2**32), ("::ffff:0:0/96", 0), ("100::/8", 2**120), ("::/0", 2**128)]
 )
-def test_a_reserved_prefix_of_ipv6_leaves_ipv4_alone(line: str, addresses: int) -> None:
+def test_reserved_ipv6_prefix_excludes_mapped_ipv4(line: str, addresses: int) -> None:
     assert sum(2 ** (128 - bits) for bits, _ in prefixes_in(line.encode(), Tally())) == addresses
 
 
 @pytest.mark.parametrize("line_end", [b"\n", b"\r\n", b"\r"])
 @pytest.mark.parametrize("part", [25, 26, 27, 28])
-def test_no_part_ends_within_a_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line_end: bytes, part: int) -> None:
-    """Else 192.0.2.0/24 could be read as 192.0.2.0/2."""
+def test_chunks_end_at_line_boundaries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line_end: bytes, part: int) -> None:
+    """Otherwise 192.0.2.0/24 could be read as 192.0.2.0/2."""
     monkeypatch.setattr(prefix_lists, "PART", part)
     lines = [b"192.0.2.0/24" + line_end] * 20
     (tmp_path / "list").write_bytes(b"".join(lines))

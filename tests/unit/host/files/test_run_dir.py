@@ -1,4 +1,4 @@
-"""The folders of daemons: each has its own, and finds what a former one left."""
+"""Run and state directories: each daemon has its own, and finds the state of its predecessor."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def options(tmp_path: Path, apart: str) -> Options:
     return Options("-", runtime_directory(str(tmp_path / "run")), state_directory(str(tmp_path / "state"), tmp_path), apart=apart)
 
 
-def test_folders_are_found_from_other_working_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The process that sends mails works in the folder of its queue."""
+def test_relative_directories_are_made_absolute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The mail process uses its queue as its working directory."""
     monkeypatch.chdir(tmp_path)
     assert runtime_directory("run") == tmp_path / "run"
     assert state_directory("state", tmp_path / "run") == tmp_path / "state"
 
 
-def test_a_daemon_beside_another_has_folders_of_its_own_until_the_other_ends(tmp_path: Path) -> None:
+def test_second_daemon_gets_own_directories_while_the_first_runs(tmp_path: Path) -> None:
     second = options(tmp_path, "second")
     with subprocess.Popen(
         [sys.executable, "-c", HOLDER, tmp_path / "run"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
@@ -52,13 +52,15 @@ def test_a_daemon_beside_another_has_folders_of_its_own_until_the_other_ends(tmp
         assert first.stdout.readline() == "True\n"
         used = with_own_folders(second)
         assert (used.runtime, used.state) == (tmp_path / "run-second", tmp_path / "state")
-        assert with_own_folders(options(tmp_path, "")).runtime == tmp_path / "run", "this one says that another is running"
+        assert with_own_folders(options(tmp_path, "")).runtime == tmp_path / "run", (
+            "an unnamed daemon keeps the default, and reports the conflict"
+        )
         first.communicate("\n")
     used = with_own_folders(second)
     assert (used.runtime, used.state) == (tmp_path / "run", tmp_path / "state" / "second")
 
 
-def test_commands_find_the_only_daemon_and_name_several(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_find_a_single_daemon_and_list_several(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run_dir, "_runtime_path", lambda given: Path(given) if given else tmp_path / "relevo")
     for name in ("relevo-one", "relevo-two", "relevo-bgp"):
         (tmp_path / name).mkdir(mode=0o700)
@@ -73,7 +75,7 @@ def test_commands_find_the_only_daemon_and_name_several(tmp_path: Path, monkeypa
     assert directory_of_daemon(None) == tmp_path / "relevo"
 
 
-def test_what_a_later_release_has_written_is_left_as_it_is(tmp_path: Path) -> None:
+def test_state_of_a_newer_release_is_left_unchanged(tmp_path: Path) -> None:
     used = with_own_folders(options(tmp_path, ""))
     assert (used.state, used.notes) == (tmp_path / "state", ())
     mark = tmp_path / "state" / "format.json"
@@ -81,12 +83,12 @@ def test_what_a_later_release_has_written_is_left_as_it_is(tmp_path: Path) -> No
     mark.write_text(later)
     used = with_own_folders(options(tmp_path, ""))
     assert used.state == tmp_path / "run" / "state"
-    assert "a later release has written it" in used.notes[0]
+    assert "was written by a later release" in used.notes[0]
     assert mark.read_text() == later
 
 
-def test_a_daemon_with_a_name_keeps_the_folder_of_a_release_that_had_one_daemon(tmp_path: Path) -> None:
-    assert not state_format.is_of(tmp_path, "router-1"), "nobody was here: the one without a name may still come"
+def test_named_daemon_adopts_state_directory_without_marker(tmp_path: Path) -> None:
+    assert not state_format.is_of(tmp_path, "router-1"), "an empty directory is reserved for the unnamed daemon"
     (tmp_path / "orders.json").write_text("[]")
     assert state_format.is_of(tmp_path, "router-1")
     state_format.mark(tmp_path, "router-1")
@@ -94,9 +96,9 @@ def test_a_daemon_with_a_name_keeps_the_folder_of_a_release_that_had_one_daemon(
     assert not state_format.is_of(tmp_path, "router-2")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can take over what is another user's")
-def test_root_takes_over_the_state_of_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A link of that user changes the owner of nothing else."""
+@pytest.mark.skipif(os.geteuid() != 0, reason="changing the owner requires root")
+def test_root_takes_ownership_of_another_users_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Symlinks and hard links in the directory do not change the owner of other files."""
     state, other = tmp_path / "state", tmp_path / "other"
     monkeypatch.setattr(state_dir, "STATE", state)
     (state / "mail").mkdir(parents=True, mode=0o700)
@@ -111,34 +113,28 @@ def test_root_takes_over_the_state_of_another_user(tmp_path: Path, monkeypatch: 
     assert [path.stat().st_uid for path in (state, state / "mail", state / "mail" / "1.mail", other)] == [0, 0, 0, 65534]
 
 
-def test_the_environment_names_the_folders_for_the_daemon_and_for_commands(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_environment_sets_run_and_state_directories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RELEVO_RUN_DIR", str(tmp_path / "run"))
     monkeypatch.setenv("RELEVO_STATE_DIR", str(tmp_path / "state"))
     assert runtime_directory(None) == directory_of_daemon(None) == tmp_path / "run"
     assert state_directory(None, tmp_path / "run") == tmp_path / "state"
-    assert runtime_directory(str(tmp_path / "other")) == tmp_path / "other", "an option comes first"
+    assert runtime_directory(str(tmp_path / "other")) == tmp_path / "other", "the option takes precedence"
 
 
 @pytest.mark.parametrize("name", ["relevo", "relevo-router"])
 @pytest.mark.parametrize("named", [False, True])
-def test_a_user_without_the_right_is_told_of_sudo(
-    name: str, named: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_user_without_permission_gets_sudo_hint(name: str, named: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / name).mkdir(mode=0o700)
     monkeypatch.setattr(run_dir, "RUN", tmp_path / "relevo")
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "user"))
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     monkeypatch.setattr(os, "access", lambda *_: False)
-    with pytest.raises(HostError, match=f"{name} belongs to .*: you may not ask a daemon there") as caught:
+    with pytest.raises(HostError, match=f"{name} belongs to .*: no permission to connect to that daemon") as caught:
         directory_of_daemon(str(tmp_path / name) if named else None)
     assert "sudo" in caught.value.hint
 
 
-def test_a_usual_state_folder_that_is_passed_over_is_named_if_it_has_something(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_skipped_default_state_directory_is_reported_unless_empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     usual = tmp_path / "usual"
     monkeypatch.setattr(state_dir, "_usual_state", lambda: usual)
     monkeypatch.delenv("RELEVO_STATE_DIR", raising=False)
@@ -151,7 +147,7 @@ def test_a_usual_state_folder_that_is_passed_over_is_named_if_it_has_something(
     assert (state_directory(None, tmp_path), state_dir.passed_over(None)) == (usual, ())
 
 
-def test_what_the_user_of_the_daemon_may_not_read_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreadable_state_file_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     tmp_path.chmod(0o755)
     (tmp_path / "mail").mkdir(mode=0o755)

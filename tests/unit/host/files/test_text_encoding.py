@@ -1,4 +1,4 @@
-"""Files as people and their editors save them: one text, and the same bytes again."""
+"""Every supported encoding decodes to the same text, and encodes back to the same bytes."""
 
 import codecs
 import subprocess
@@ -15,21 +15,21 @@ from relevo.non_utf8 import text_of
 LINES = "global_defs {\n    router_id LB1 # Büro\n}\n"
 SAVED = {
     "plain": LINES.encode(),
-    "with a mark": codecs.BOM_UTF8 + LINES.encode(),
+    "with BOM": codecs.BOM_UTF8 + LINES.encode(),
     "Windows": LINES.replace("\n", "\r\n").encode(),
-    "Windows, with a mark": codecs.BOM_UTF8 + LINES.replace("\n", "\r\n").encode(),
+    "Windows, with BOM": codecs.BOM_UTF8 + LINES.replace("\n", "\r\n").encode(),
     "old Mac": LINES.replace("\n", "\r").encode(),
     "UTF-16": codecs.BOM_UTF16_LE + LINES.encode("utf-16-le"),
     "UTF-16, Windows": codecs.BOM_UTF16_LE + LINES.replace("\n", "\r\n").encode("utf-16-le"),
-    "UTF-16, the other order": codecs.BOM_UTF16_BE + LINES.encode("utf-16-be"),
-    "UTF-16 without a mark": LINES.encode("utf-16-le"),
-    "UTF-16 without a mark, the other order": LINES.encode("utf-16-be"),
+    "UTF-16, big-endian": codecs.BOM_UTF16_BE + LINES.encode("utf-16-be"),
+    "UTF-16 without BOM": LINES.encode("utf-16-le"),
+    "UTF-16 without BOM, big-endian": LINES.encode("utf-16-be"),
     "UTF-32": codecs.BOM_UTF32_LE + LINES.encode("utf-32-le"),
 }
 
 
 @pytest.mark.parametrize("data", SAVED.values(), ids=SAVED)
-def test_however_it_is_saved_the_text_is_the_same_and_so_are_the_bytes_that_come_back(data):
+def test_encodings_decode_to_same_text_and_round_trip(data):
     written = read_written(data)
     assert written.text == LINES
     assert written.to_bytes(written.text) == data
@@ -38,7 +38,7 @@ def test_however_it_is_saved_the_text_is_the_same_and_so_are_the_bytes_that_come
     assert read_written(changed) == structs.replace(written, text=LINES.replace("LB1", "LB2"))
 
 
-def test_reading_opens_no_file_of_python():
+def test_decoding_imports_no_codec_module():
     program = (
         "import encodings; from relevo.host.files.text_encoding import read_written; encodings.__path__.clear();"
         f"print(read_written({SAVED['UTF-16']!r}).text == read_written({SAVED['UTF-32']!r}).text)"
@@ -47,7 +47,7 @@ def test_reading_opens_no_file_of_python():
 
 
 @given(st.binary() | st.lists(st.sampled_from([b"a", b"\r", b"\n", b"\r\n", b"\xfc", codecs.BOM_UTF8]), max_size=9).map(b"".join))
-def test_whatever_a_file_has_comes_back(data):
+def test_arbitrary_bytes_round_trip(data):
     try:
         written = read_written(data)
     except ValueError:
@@ -56,13 +56,13 @@ def test_whatever_a_file_has_comes_back(data):
     assert written.to_bytes(written.text) == data
 
 
-def test_mixed_line_ends_stay_where_they_are():
+def test_mixed_line_endings_are_preserved():
     assert read_written(b"a\r\nb\nc\r").text == "a\r\nb\nc\r"
 
 
-def test_what_is_no_text_is_named_with_its_place():
+def test_invalid_text_is_reported_with_position():
     assert read_written(b"a\nB\xfcro").text == text_of(b"a\nB\xfcro")
-    with pytest.raises(ValueError, match="line 2 has a byte that is no UTF-8: save the file as UTF-8"):
+    with pytest.raises(ValueError, match="invalid UTF-8 in line 2: save the file as UTF-8"):
         plain_text(b"a\nB\xfcro")
-    with pytest.raises(ValueError, match="it begins as UTF-16, and byte 3 is none: save it as UTF-8"):
+    with pytest.raises(ValueError, match="invalid UTF-16 at byte 3: save the file as UTF-8"):
         read_written(codecs.BOM_UTF16_LE + b"a")

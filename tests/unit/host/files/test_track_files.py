@@ -1,4 +1,4 @@
-"""Files with a number, on a real file system with real inotify."""
+"""``track_file`` on a real file system with real inotify."""
 
 import os
 import select
@@ -42,20 +42,20 @@ def wait_for_events(watcher):
         ("9" * 500, int("9" * 127)),
     ],
 )
-def test_a_number_is_read_as_strtol_reads_it(tmp_path, text, number):
+def test_number_is_parsed_like_strtol(tmp_path, text, number):
     path = tmp_path / "n"
     path.write_text(text)
     assert read_number(str(path)) == number
 
 
-def test_what_is_no_file_is_0_and_never_waited_for(tmp_path):
+def test_non_regular_file_reads_as_0_without_blocking(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     assert [read_number(str(tmp_path / name)) for name in ("pipe", "missing", ".")] == [0, 0, 0]
     assert read_number("/dev/zero") == 0
     assert read_number("with\0nul") == 0
 
 
-def test_a_file_that_is_written_moved_in_or_removed_has_changed(watcher, tmp_path):
+def test_write_rename_and_removal_are_reported(watcher, tmp_path):
     a, b = str(tmp_path / "a"), str(tmp_path / "b")
     watcher.watch((a, b))
     assert watcher.changed() == []
@@ -70,7 +70,7 @@ def test_a_file_that_is_written_moved_in_or_removed_has_changed(watcher, tmp_pat
     assert names(watcher.changed()) == ["a"]
 
 
-def test_a_file_that_is_only_open_for_writing_has_not_changed(watcher, tmp_path):
+def test_write_is_reported_only_after_close(watcher, tmp_path):
     watcher.watch((str(tmp_path / "a"),))
     with open(tmp_path / "a", "w") as file:
         file.write("5")
@@ -79,18 +79,18 @@ def test_a_file_that_is_only_open_for_writing_has_not_changed(watcher, tmp_path)
     assert names(watcher.changed()) == ["a"]
 
 
-def test_a_directory_that_comes_later_is_watched_then(watcher, tmp_path):
+def test_directory_created_later_is_watched_after_sweep(watcher, tmp_path):
     folder = tmp_path / "later"
     watcher.watch((str(folder / "a"),))
     assert names(watcher.sweep()) == ["a"]
     folder.mkdir()
-    assert names(watcher.sweep()) == ["a"]  # a file may have come with it
+    assert names(watcher.sweep()) == ["a"]  # it may already contain the file
     assert watcher.sweep() == []
     (folder / "a").write_text("3")
     assert names(watcher.changed()) == ["a"]
 
 
-def test_a_directory_that_goes_takes_its_files_along(watcher, tmp_path):
+def test_removed_directory_reports_its_files(watcher, tmp_path):
     folder = tmp_path / "goes"
     folder.mkdir()
     (folder / "a").write_text("3")
@@ -101,7 +101,7 @@ def test_a_directory_that_goes_takes_its_files_along(watcher, tmp_path):
     assert names(watcher.sweep()) == ["a"]
 
 
-def test_other_files_are_watched_instead(watcher, tmp_path):
+def test_watch_replaces_previous_files(watcher, tmp_path):
     watcher.watch((str(tmp_path / "a"),))
     watcher.watch((str(tmp_path / "b"),))
     (tmp_path / "a").write_text("3")
@@ -115,13 +115,13 @@ def first(path, value=5, **changes):
     return TrackFile(name="a", path=str(path), init_value=value, **changes)
 
 
-def test_a_missing_file_is_written(tmp_path):
+def test_init_file_creates_missing_file(tmp_path):
     write_first_number(first(tmp_path / "a"), starting=False)
     assert (tmp_path / "a").read_text() == "5\n"
     assert (tmp_path / "a").stat().st_mode & 0o777 == 0o600
 
 
-def test_an_existing_one_is_overwritten_only_at_the_start_and_if_so_declared(tmp_path):
+def test_existing_file_is_overwritten_only_at_startup_with_init_overwrite(tmp_path):
     path = tmp_path / "a"
     path.write_text("1234567\n")
     write_first_number(first(path), starting=True)
@@ -131,7 +131,7 @@ def test_an_existing_one_is_overwritten_only_at_the_start_and_if_so_declared(tmp
     assert path.read_text() == "5\n"
 
 
-def test_links_and_directories_are_left_alone(tmp_path):
+def test_init_file_fails_for_symlink_and_missing_directory(tmp_path):
     (tmp_path / "victim").write_text("precious")
     (tmp_path / "link").symlink_to(tmp_path / "victim")
     with pytest.raises(HostError, match="cannot write"):

@@ -1,4 +1,4 @@
-"""Files that others write, watched where the system allows it."""
+"""File watching with symlinks, replaced directories and the inotify limit."""
 
 import contextlib
 import errno
@@ -9,7 +9,7 @@ from relevo.host import libc
 from relevo.host.files.watched_files import FileWatcher
 
 
-def test_a_user_who_may_watch_no_more_still_sees_changes_when_it_sweeps(tmp_path, monkeypatch):
+def test_sweep_reports_files_when_inotify_is_unavailable(tmp_path, monkeypatch):
     def refuse():
         raise OSError(errno.EMFILE, "Too many open files")
 
@@ -29,7 +29,7 @@ def watcher():
         yield watcher
 
 
-def test_a_link_changes_with_the_file_that_it_leads_to(watcher, tmp_path):
+def test_change_of_symlink_target_is_reported(watcher, tmp_path):
     link, first, second = tmp_path / "link", tmp_path / "first" / "state", tmp_path / "second" / "state"
     for target in (first, second):
         target.parent.mkdir()
@@ -45,7 +45,7 @@ def test_a_link_changes_with_the_file_that_it_leads_to(watcher, tmp_path):
     assert watcher.changed() == [str(link)]
 
 
-def test_one_directory_may_have_two_names(watcher, tmp_path):
+def test_directory_can_be_watched_under_two_paths(watcher, tmp_path):
     (tmp_path / "run").mkdir()
     (tmp_path / "var-run").symlink_to("run")
     files = [tmp_path / "run" / "a", tmp_path / "var-run" / "b"]
@@ -55,7 +55,7 @@ def test_one_directory_may_have_two_names(watcher, tmp_path):
         assert watcher.changed() == [str(file)]
 
 
-def test_a_directory_that_takes_the_place_of_another_is_watched_after_a_sweep(watcher, tmp_path):
+def test_replaced_directory_is_watched_after_sweep(watcher, tmp_path):
     file = tmp_path / "state" / "a"
     file.parent.mkdir()
     watcher.watch([str(file)])

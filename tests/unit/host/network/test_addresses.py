@@ -1,4 +1,4 @@
-"""Addresses in the kernel: each is listed with the attributes that were asked for, so that a second look finds nothing to do."""
+"""Addresses in the kernel: each is listed as it was requested, so that reconciliation finds no difference."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def table(lone_host: None) -> Iterator[tuple[AddressTable, int]]:
     opened.close()
 
 
-def test_the_addresses_of_a_dead_director_go_without_the_host_s_own(table: tuple[AddressTable, int]) -> None:
+def test_remove_all_keeps_the_hosts_own_address(table: tuple[AddressTable, int]) -> None:
     addresses, index = table
     Path("/proc/sys/net/ipv4/conf/all/promote_secondaries").write_text("0")
     Path("/proc/sys/net/ipv4/conf/eth0/promote_secondaries").write_text("0")
@@ -39,9 +39,9 @@ def test_the_addresses_of_a_dead_director_go_without_the_host_s_own(table: tuple
     assert [address for address in local_addresses() if address.startswith("10.9.")] == [own.address]
 
 
-@pytest.mark.skipif(kernel_version() < (5, 18), reason="this kernel keeps no protocol of an address")
+@pytest.mark.skipif(kernel_version() < (5, 18), reason="this kernel does not store address protocols")
 @pytest.mark.parametrize(("ours", "foreign"), [("10.9.0.1", "10.9.0.2"), ("fd09::1", "fd09::2")])
-def test_an_address_that_a_daemon_has_set_is_told_from_others(table: tuple[AddressTable, int], ours: str, foreign: str) -> None:
+def test_own_addresses_are_marked_and_foreign_ones_are_not(table: tuple[AddressTable, int], ours: str, foreign: str) -> None:
     addresses, index = table
     subprocess.run(["ip", "address", "add", f"{foreign}/24", "dev", "eth0"], check=True)
     for address in (ours, foreign):
@@ -61,9 +61,7 @@ def test_an_address_that_a_daemon_has_set_is_told_from_others(table: tuple[Addre
         ("fd09::1", 64, rtnetlink.DEPRECATED | rtnetlink.NO_PREFIX_ROUTE | rtnetlink.HOME),
     ],
 )
-def test_an_address_is_listed_as_it_was_set(
-    table: tuple[AddressTable, int], address: str, prefix_length: int, flags: int
-) -> None:
+def test_address_is_listed_as_requested(table: tuple[AddressTable, int], address: str, prefix_length: int, flags: int) -> None:
     addresses, index = table
     wanted = SetAddress(index, address, prefix_length, flags=flags)
     addresses.add(wanted)
@@ -78,7 +76,7 @@ def test_an_address_is_listed_as_it_was_set(
     assert all(each.set.address != address for each in addresses.addresses({index: "eth0"}))
 
 
-def test_an_address_of_a_point_to_point_link_names_the_other_end(table: tuple[AddressTable, int]) -> None:
+def test_point_to_point_address_keeps_its_peer(table: tuple[AddressTable, int]) -> None:
     addresses, index = table
     wanted = SetAddress(index, "10.9.0.1", 32, peer="10.9.0.2")
     addresses.add(wanted)
@@ -88,7 +86,7 @@ def test_an_address_of_a_point_to_point_link_names_the_other_end(table: tuple[Ad
 
 
 @pytest.mark.parametrize("forwards", [False, True])
-def test_only_links_that_forward_are_routers(table: tuple[AddressTable, int], forwards: bool) -> None:
+def test_forwards_ipv6_follows_the_sysctl(table: tuple[AddressTable, int], forwards: bool) -> None:
     addresses, index = table
     Path("/proc/sys/net/ipv6/conf/eth0/forwarding").write_text(str(int(forwards)))
     assert addresses.forwards_ipv6(index) is forwards
@@ -96,7 +94,7 @@ def test_only_links_that_forward_are_routers(table: tuple[AddressTable, int], fo
 
 
 @pytest.mark.parametrize("promotes", ["0", "1", "cannot be read"])
-def test_the_others_of_its_network_survive_an_address(
+def test_secondary_addresses_survive_removal_of_primary(
     table: tuple[AddressTable, int], monkeypatch: pytest.MonkeyPatch, promotes: str
 ) -> None:
     def unreadable(*_: object) -> int:
@@ -113,15 +111,15 @@ def test_the_others_of_its_network_survive_an_address(
     def listed() -> list[tuple[SetAddress, bool]]:
         return [(seen.set, seen.secondary) for seen in addresses.addresses({index: "eth0"}) if "10.9." in seen.set.address]
 
-    for address in (first, second, second):  # what is there already is no error
+    for address in (first, second, second):  # adding an existing address is not an error
         addresses.add(address)
     assert listed() == [(first, False), (second, True)]
     addresses.remove(first, (second,))
-    addresses.remove(first)  # nor what is gone
+    addresses.remove(first)  # nor is removing a missing one
     assert (listed(), setting.read_text().strip()) == ([(second, False)], before)
 
 
-def test_a_refusal_says_what_to_do(table: tuple[AddressTable, int]) -> None:
+def test_disabled_ipv6_error_has_a_hint(table: tuple[AddressTable, int]) -> None:
     addresses, index = table
     Path("/proc/sys/net/ipv6/conf/eth0/disable_ipv6").write_text("1")
     with pytest.raises(HostError, match="cannot add fd09::1/64") as refused:
@@ -129,7 +127,7 @@ def test_a_refusal_says_what_to_do(table: tuple[AddressTable, int]) -> None:
     assert "disable_ipv6" in refused.value.hint
 
 
-def test_the_networks_of_a_node_are_those_in_which_it_has_neighbours(table: tuple[AddressTable, int]) -> None:
+def test_local_networks_exclude_host_and_link_local_prefixes(table: tuple[AddressTable, int]) -> None:
     addresses, index = table
     declared = {"10.9.0.1": 24, "10.8.0.0": 31, "10.7.0.1": 32, "169.254.0.1": 16, "fd09::1": 64}
     for address, length in declared.items():
@@ -139,7 +137,7 @@ def test_the_networks_of_a_node_are_those_in_which_it_has_neighbours(table: tupl
 
 
 @pytest.mark.slow
-def test_what_is_there_all_the_time_is_listed_while_others_come_and_go(table: tuple[AddressTable, int]) -> None:
+def test_dump_is_complete_during_concurrent_changes(table: tuple[AddressTable, int]) -> None:
     addresses, index = table
     stay = {f"10.9.{number // 200}.{number % 200 + 1}" for number in range(900)}
     for address in stay:
@@ -152,7 +150,7 @@ def test_what_is_there_all_the_time_is_listed_while_others_come_and_go(table: tu
     for _ in range(60):
         others.stdin.writelines(lines)
         others.stdin.flush()
-        with contextlib.suppress(HostError):  # who cannot have a whole list gets none
+        with contextlib.suppress(HostError):  # an incomplete dump raises instead of being returned
             assert stay - {each.set.address for each in addresses.addresses({})} == set()
             looks += 1
     others.stdin.close()

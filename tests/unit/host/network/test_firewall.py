@@ -1,4 +1,4 @@
-"""The rules of ``no_accept``: the text, and what nft and the kernel make of it."""
+"""The ``no_accept`` ruleset: its text, and loading it with nft."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from relevo.host.network.firewall import ruleset
 from relevo.model.configuration import Firewall
 
 
-def test_no_address_removes_the_table() -> None:
+def test_empty_address_set_removes_the_table() -> None:
     assert ruleset(Firewall(), ()) == "table inet relevo\ndelete table inet relevo\n"
 
 
-def test_packets_to_and_from_the_addresses_are_dropped_and_nothing_else() -> None:
+def test_ruleset_drops_only_packets_to_and_from_the_addresses() -> None:
     assert ruleset(Firewall("ha", -10, True), ("192.0.2.9", "192.0.2.10")) == (
         "table inet ha\n"
         "delete table inet ha\n"
@@ -43,15 +43,15 @@ def test_neighbour_discovery_passes_before_ipv6_addresses_are_dropped() -> None:
     assert [rule.split()[0] for rule in rules] == ["icmpv6", "ip6", "icmpv6", "ip6"]
 
 
-def test_a_name_that_would_break_out_of_its_line_is_refused() -> None:
+def test_table_name_with_injection_is_rejected() -> None:
     if shutil.which("nft", path=firewall.DEFAULT_PATH) is None:
         pytest.skip("nft is not installed")
     problem = asyncio.run(firewall.apply(Firewall('x { } ; add table inet evil"'), ("192.0.2.9",)))
-    assert "is no name for an nftables table" in problem
+    assert "is not a valid nftables table name" in problem
 
 
 @pytest.mark.usefixtures("namespaces")
-def test_nft_takes_the_rules_again_and_again() -> None:
+def test_ruleset_can_be_replaced_repeatedly() -> None:
     if shutil.which("nft", path=firewall.DEFAULT_PATH) is None:
         pytest.skip("nft is not installed")
     code = (

@@ -1,4 +1,4 @@
-"""Generic netlink, with the one family that every kernel has and that answers everybody: the list of families."""
+"""Generic netlink, tested with nlctrl, which every kernel has and which needs no privileges."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def families() -> Iterator[GenericNetlink]:
     opened.close()
 
 
-def test_a_request_has_an_answer_a_list_or_an_error(families: GenericNetlink) -> None:
+def test_request_returns_reply_dump_or_error(families: GenericNetlink) -> None:
     answer = families.ask(GET_FAMILY, KNOWN)
     assert answer is not None
     assert read_text(attributes(answer)[NAME]) == "nlctrl"
@@ -32,14 +32,14 @@ def test_a_request_has_an_answer_a_list_or_an_error(families: GenericNetlink) ->
     assert errno_of(families.ask, GET_FAMILY, NAMELESS) == errno.EINVAL
 
 
-def test_a_family_that_the_kernel_lacks_is_named() -> None:
-    with pytest.raises(HostError, match=r"^the kernel has no nonesuch$"):
+def test_unknown_family_is_named_in_the_error() -> None:
+    with pytest.raises(HostError, match=r"^the kernel does not support nonesuch$"):
         GenericNetlink("nonesuch", 1)
 
 
 @pytest.mark.parametrize(("count", "padding"), [(0, 0), (1, 0), (BATCH + 1, 0), (40, BATCH_BYTES // 4)])
-def test_of_many_requests_at_once_each_has_its_own_error(families: GenericNetlink, count: int, padding: int) -> None:
-    """The kernel passes over an attribute that it does not know. Forty of the long ones are more than a socket sends at once."""
+def test_batch_returns_one_error_per_request(families: GenericNetlink, count: int, padding: int) -> None:
+    """The kernel ignores unknown attributes. Forty padded requests exceed what a socket sends at once."""
     errors = [0 if number % 8 == 1 else errno.EINVAL for number in range(count)]
     requests = [(GET_FAMILY, (NAMELESS if error else KNOWN) + attribute(999, bytes(padding))) for error in errors]
     assert families.change(requests) == errors

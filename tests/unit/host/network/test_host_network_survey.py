@@ -1,4 +1,4 @@
-"""What an administrator has set up for packets is noticed, and nothing else."""
+"""The survey detects the host's firewall, policy routing and IPsec rules, without false positives."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def set_up(line: str) -> None:
     try:
         shell(line)
     except subprocess.CalledProcessError as error:
-        pytest.skip(f"this kernel refuses `{line}`: {error.stderr.strip()}")
+        pytest.skip(f"this kernel rejects `{line}`: {error.stderr.strip()}")
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def set_up(line: str) -> None:
         (chain("postrouting", "masquerade;").replace("filter", "nat"), {"translates_sources": True}),
     ],
 )
-def test_rules_for_packets_that_pass(line: str, noticed: dict[str, bool]) -> None:
+def test_rules_for_forwarded_packets_are_detected(line: str, noticed: dict[str, bool]) -> None:
     before = packet_rules()
     kernel = PacketRules(forwards=before.forwards, forwards_ipv6=before.forwards_ipv6, alone_at=before.alone_at)
     set_up(line)
@@ -76,7 +76,7 @@ def test_rules_for_packets_that_pass(line: str, noticed: dict[str, bool]) -> Non
         ("ip6tables", "! -s fd17::/64", True),
     ],
 )
-def test_source_nat_for_containers_alone_is_none(program: str, family: str, rule: str, noticed: bool) -> None:
+def test_source_nat_for_docker_only_is_ignored(program: str, family: str, rule: str, noticed: bool) -> None:
     for name, address in (("docker0", "172.17.0.1/16"), ("br0", "10.8.0.1/24")):
         set_up(f"ip link add {name} type bridge")
         set_up(f"ip address add {address} dev {name}")
@@ -87,7 +87,7 @@ def test_source_nat_for_containers_alone_is_none(program: str, family: str, rule
 
 
 @pytest.mark.parametrize(("forward", "version", "alone"), [("0", (6, 5), True), ("1", (6, 6), False)])
-def test_what_the_kernel_does_by_itself(
+def test_forwarding_sysctls_and_kernel_version_are_detected(
     monkeypatch: pytest.MonkeyPatch, forward: str, version: tuple[int, int], alone: bool
 ) -> None:
     FORWARD.write_text(forward)
@@ -110,8 +110,8 @@ def test_what_the_kernel_does_by_itself(
     ],
     ids=["iptables", "input", "prerouting", "sources", "route", "rule"],
 )
-def test_what_may_drop_packets_is_noticed(begin: str, end: str) -> None:
-    """A table of iptables stays when its rules go."""
+def test_inbound_filters_are_detected(begin: str, end: str) -> None:
+    """An iptables table still exists after its rules are flushed."""
     SOURCES.write_text("2")
     set_up("ip link add name near type veth peer name far")
     with closing(Filters()) as filters:

@@ -1,4 +1,4 @@
-"""Interfaces as the kernel has them, and its word that something has changed."""
+"""Interface state, and netlink change notifications."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("lone_host")]
 IPV4_ADDRESSES = 0x10
 
 
-def test_an_interface_is_up_with_a_carrier_and_has_neighbours_with_arp() -> None:
+def test_link_state_reflects_carrier_and_arp_flags() -> None:
     shell("ip link add left address 02:00:00:00:00:07 type veth peer right")
     shell("ip link set left up")
     shell("ip link set right arp off")
@@ -34,8 +34,8 @@ def test_an_interface_is_up_with_a_carrier_and_has_neighbours_with_arp() -> None
 
 
 @pytest.mark.parametrize("routes_too", [False, True])
-def test_a_monitor_hears_of_links_and_addresses_and_on_request_of_rules_and_our_routes(routes_too: bool) -> None:
-    shell("ip link del eth0")  # its carrier and its addresses would come at any time
+def test_monitor_reports_links_addresses_and_optionally_rules_and_own_routes(routes_too: bool) -> None:
+    shell("ip link del eth0")  # its carrier and address events could arrive at any time
     with change_monitor() as monitor:
         if routes_too:
             watch_routes(monitor)
@@ -54,7 +54,7 @@ def test_a_monitor_hears_of_links_and_addresses_and_on_request_of_rules_and_our_
             assert bool(select.select([monitor], [], [], 5 if heard else 0)[0]) is heard, change
 
 
-def test_changes_that_come_together_are_one_call_and_the_beginning_is_one_too() -> None:
+def test_monitor_calls_back_on_subscribe_and_once_per_burst() -> None:
     calls: list[None] = []
     changes = Changes(ROUTE, IPV4_ADDRESSES, lambda: calls.append(None))
 

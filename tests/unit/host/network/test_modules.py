@@ -1,4 +1,4 @@
-"""Why a module of the kernel is not loaded."""
+"""Error messages from loading a kernel module."""
 
 from __future__ import annotations
 
@@ -14,13 +14,15 @@ from relevo.host.network import modules
     ("user", "script", "reason"),
     [
         (0, 'test "$*" = "-q ip_vs"', ""),
-        (0, "exit 1", "this kernel has no module ip_vs"),
+        (0, "exit 1", "kernel module ip_vs not found"),
         (0, "echo not signed >&2; exit 1", "not signed"),
-        (0, "", "there is no modprobe"),
+        (0, "", "modprobe is not installed"),
         (1000, "true", "only root may load modules"),
     ],
 )
-def test_the_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, user: int, script: str, reason: str) -> None:
+def test_load_returns_the_failure_reason(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, user: int, script: str, reason: str
+) -> None:
     monkeypatch.setattr(modules, "PATH", str(tmp_path))
     monkeypatch.setattr(os, "geteuid", lambda: user)
     if script:

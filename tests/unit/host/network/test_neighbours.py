@@ -1,4 +1,4 @@
-"""Entries of neighbours as the kernel has them; one that somebody has set by hand is left alone."""
+"""Probing entries of the kernel's neighbour table."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.conftest import program
 @pytest.mark.parametrize(
     ("address", "set_as", "becomes"), [("192.0.2.9", "reachable", "PROBE"), ("fe80::9", "permanent", "PERMANENT")]
 )
-def test_the_kernel_asks_a_neighbour_that_it_has_learnt(address: str, set_as: str, becomes: str) -> None:
+def test_probe_affects_learnt_entries_but_not_static_ones(address: str, set_as: str, becomes: str) -> None:
     ip = program("ip")
     subprocess.run([ip, "addr", "add", "192.0.2.1/24", "dev", "eth0"], check=True)
     entry = [ip, "neigh", "replace", address, "lladdr", "02:00:00:00:00:09", "dev", "eth0", "nud", set_as]

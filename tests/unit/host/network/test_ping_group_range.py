@@ -1,4 +1,4 @@
-"""Who may send echo requests: the range is widened by no more than is needed, and is as it was afterwards."""
+"""``ping_group_range`` is extended only as far as needed, and restored afterwards."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from relevo.host.network import ping_group_range
     ("before", "groups", "during"),
     [("1 0", [5], "5 5"), ("1 0", [5, 9], "5 9"), ("7 7", [5], "5 7"), ("5 9", [5, 9], "5 9")],
 )
-def test_groups_are_allowed_until_the_end(
+def test_range_is_extended_and_restored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: str, groups: list[int], during: str
 ) -> None:
     monkeypatch.setattr(ping_group_range, "SETTING", file := tmp_path / "ping_group_range")
@@ -25,4 +25,4 @@ def test_groups_are_allowed_until_the_end(
     assert file.read_text().split() == before.split()
     file.write_text("3 4\n")
     allowed.restore()
-    assert file.read_text() == "3 4\n", "what somebody has set since then stays"
+    assert file.read_text() == "3 4\n", "a later external change is kept"

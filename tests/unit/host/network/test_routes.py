@@ -1,4 +1,4 @@
-"""Routes and rules in the kernel: each is listed as what was asked for, so that a second look finds nothing to do."""
+"""Routes and rules in the kernel: each is listed as it was requested, so that reconciliation finds no difference."""
 
 from __future__ import annotations
 
@@ -67,19 +67,19 @@ def inside(lone_host: None) -> None:
 def compiled(routes: str = "", rules: str = "") -> Configuration:
     text = f"static_routes {{{routes}}}\nstatic_rules {{{rules}}}\n"
     result = compile_text(text, "test.conf")
-    said = {each.message for each in result.findings.in_order() if "here it is watched" not in each.message}
+    said = {each.message for each in result.findings.in_order() if "Relevo monitors it" not in each.message}
     assert said == {"nothing to run yet: no vrrp_instance and no virtual_server"}, "every line is understood"
     return result.configuration
 
 
 @pytest.mark.usefixtures("inside")
-def test_a_route_is_recognised_as_what_was_asked_for_and_goes_alone() -> None:
+def test_routes_are_listed_as_requested_and_removed_individually() -> None:
     wanted = compiled(ROUTES).static.routes
     assert len(wanted) == len(ROUTES.split("\n")) - 2
     table = RouteTable()
     for route in wanted:
         table.execute(AddRoute(route))
-        table.execute(AddRoute(route))  # there already: no error
+        table.execute(AddRoute(route))  # already exists: no error
     routes, _ = table.listed()
     assert [sum(is_same(route, each) for each in routes) for route in wanted] == [1] * len(wanted)
     assert len(routes) == len(wanted)
@@ -91,7 +91,7 @@ def test_a_route_is_recognised_as_what_was_asked_for_and_goes_alone() -> None:
 
 
 @pytest.mark.usefixtures("inside")
-def test_a_rule_is_recognised_as_what_was_asked_for() -> None:
+def test_rules_are_listed_as_requested() -> None:
     wanted = compiled(rules=RULES).static.rules
     assert len(wanted) == len(RULES.split("\n")) - 2
     table = RouteTable()
@@ -106,11 +106,11 @@ def test_a_rule_is_recognised_as_what_was_asked_for() -> None:
 
 
 @pytest.mark.usefixtures("inside")
-def test_a_route_of_ipv6_is_not_merged_with_another_one_but_refused() -> None:
+def test_ipv6_route_with_same_metric_is_rejected_not_merged() -> None:
     subprocess.run(["ip", "-6", "route", "add", "fd01::/64", "via", "fd09::2"], check=True)
     (route,) = compiled("fd01::/64 via fd09::3").static.routes
     table = RouteTable()
-    with pytest.raises(HostError, match="the same metric: write another metric"):
+    with pytest.raises(HostError, match="the same metric: use a different metric"):
         table.execute(AddRoute(route))
     shown = subprocess.run(["ip", "-6", "route", "show", "fd01::/64"], capture_output=True, text=True, check=True).stdout
     assert "fd09::3" not in shown
@@ -118,7 +118,7 @@ def test_a_route_of_ipv6_is_not_merged_with_another_one_but_refused() -> None:
 
 
 @pytest.mark.usefixtures("inside")
-def test_a_route_of_ipv6_that_lost_its_source_address_is_replaced() -> None:
+def test_ipv6_route_that_lost_its_source_address_is_replaced() -> None:
     own = SetAddress(socket.if_nametoindex("eth0"), "fd09::9", 64)
     (route,) = compiled("fd01::/64 via fd09::2 src fd09::9").static.routes
     addresses, table = AddressTable(), RouteTable()
@@ -127,7 +127,7 @@ def test_a_route_of_ipv6_that_lost_its_source_address_is_replaced() -> None:
     addresses.remove(own)
     (orphan,) = table.listed()[0]
     addresses.add(own)
-    assert orphan.source == "", "the kernel keeps it"
+    assert orphan.source == "", "the kernel keeps the route without its source"
     link = Link("eth0", own.index, up=True)
     world = World({"eth0": link}, addresses.addresses({own.index: "eth0"}), *table.listed())
     holder = static_network(Configuration(static=StaticNetwork(routes=(route,))))
@@ -139,7 +139,7 @@ def test_a_route_of_ipv6_that_lost_its_source_address_is_replaced() -> None:
 
 
 @pytest.mark.usefixtures("inside")
-def test_routes_of_others_are_not_ours() -> None:
+def test_foreign_routes_are_not_listed() -> None:
     for command in (
         "route add 10.1.0.0/16 via 10.9.0.2",
         "-6 route add fd01::/64 via fd09::2",

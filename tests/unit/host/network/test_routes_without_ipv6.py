@@ -17,8 +17,8 @@ ROUTE = Route(destination="10.1.0.0/16", kind="blackhole", scope=0)
 RULE = Rule(priority=7, source="10.0.0.1/32", table=5)
 
 
-@pytest.mark.parametrize("refusal", [errno.EAFNOSUPPORT, errno.EOPNOTSUPP, 0], ids=["no family", "no listing", "that of IPv4"])
-def test_a_kernel_without_ipv6_has_the_routes_and_rules_of_ipv4_once(monkeypatch: pytest.MonkeyPatch, refusal: int) -> None:
+@pytest.mark.parametrize("refusal", [errno.EAFNOSUPPORT, errno.EOPNOTSUPP, 0], ids=["EAFNOSUPPORT", "EOPNOTSUPP", "returns IPv4"])
+def test_ipv4_routes_are_listed_once_without_ipv6(monkeypatch: pytest.MonkeyPatch, refusal: int) -> None:
     def answer(_: NetlinkSocket, request: bytes, number: int) -> list[Message]:
         if refusal and request in (wire.list_routes(number, ipv6=True), policy_rules.list_rules(number, ipv6=True)):
             raise NetlinkError(refusal)

@@ -1,4 +1,4 @@
-"""Macvlans and ipvlans in the kernel: made as they are declared, recognised afterwards, and nothing left behind."""
+"""Macvlans and ipvlans in the kernel: created as configured, recognised afterwards, and removed cleanly."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def setting(link: str, name: str) -> str:
 
 
 @pytest.mark.parametrize("wanted", [MACVLAN, OTHER, IPVLAN], ids=lambda link: link.name)
-def test_a_link_is_recognised_as_what_was_asked_for(interfaces: Interfaces, wanted: VirtualLink) -> None:
+def test_link_is_listed_as_requested(interfaces: Interfaces, wanted: VirtualLink) -> None:
     base = interfaces.find("eth0")
     assert base is not None
     links = VirtualLinks()
@@ -45,7 +45,7 @@ def test_a_link_is_recognised_as_what_was_asked_for(interfaces: Interfaces, want
     except HostError as error:
         if "Operation not supported" not in str(error):
             raise
-        pytest.skip(f"the kernel has no {wanted.kind}")
+        pytest.skip(f"the kernel does not support {wanted.kind}")
     made = interfaces.find(wanted.name, virtual=True)
     assert made is not None
     assert is_same(wanted, made, base)
@@ -59,11 +59,11 @@ def test_a_link_is_recognised_as_what_was_asked_for(interfaces: Interfaces, want
         links.execute(AddLink(wanted, base.index))
     links.execute(RemoveLink(made.name, made.index))
     assert interfaces.find(wanted.name) is None
-    links.execute(RemoveLink(made.name, made.index))  # gone already: no error
+    links.execute(RemoveLink(made.name, made.index))  # already removed: no error
     links.close()
 
 
-def test_a_kernel_without_ipv6_makes_macvlans_too(interfaces: Interfaces, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_macvlan_is_created_without_ipv6_support(interfaces: Interfaces, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> bytes:
         raise NetlinkError(errno.EAFNOSUPPORT)
 
@@ -76,8 +76,8 @@ def test_a_kernel_without_ipv6_makes_macvlans_too(interfaces: Interfaces, monkey
     links.close()
 
 
-def test_a_machine_that_filters_sources_strictly_has_macvlans_that_receive(interfaces: Interfaces) -> None:
-    """The larger value of ``all`` and of the interface counts."""
+def test_strict_rp_filter_is_loosened_on_macvlan(interfaces: Interfaces) -> None:
+    """The kernel uses the larger of the values of ``all`` and of the interface."""
     base = interfaces.find("eth0")
     assert base is not None
     links = VirtualLinks()
@@ -92,7 +92,7 @@ def test_a_machine_that_filters_sources_strictly_has_macvlans_that_receive(inter
         links.close()
 
 
-def test_the_interface_gets_its_settings_back_with_the_last_link(interfaces: Interfaces) -> None:
+def test_base_settings_are_restored_with_the_last_macvlan(interfaces: Interfaces) -> None:
     base = interfaces.find("eth0")
     assert base is not None
     before = setting("eth0", "arp_ignore"), setting("eth0", "arp_filter")

@@ -1,4 +1,4 @@
-"""The interface on which BGP routes depend: its name stays, and it is down until somebody raises it."""
+"""The next-hop interface of BGP routes: its name is stable, and it starts in the down state."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def names() -> list[str]:
     return [name for _, name in socket.if_nameindex() if name.startswith(PREFIX)]
 
 
-def test_the_next_interface_for_a_purpose_has_the_same_name() -> None:
+def test_name_is_stable_for_the_same_purpose() -> None:
     with closing(Lifeline("bird")) as first, closing(Lifeline("bird")) as second, closing(Lifeline("frr")) as other:
         assert sorted(names()) == sorted([first.name, second.name, other.name])
     assert names() == []
@@ -30,7 +30,7 @@ def test_the_next_interface_for_a_purpose_has_the_same_name() -> None:
         assert later.name == first.name
 
 
-def test_it_is_down_until_it_is_raised() -> None:
+def test_interface_is_down_until_brought_up() -> None:
     with closing(Lifeline("bird")) as lifeline, closing(Interfaces()) as interfaces:
         for raised in (False, True):
             link = interfaces.find(lifeline.name)

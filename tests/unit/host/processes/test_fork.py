@@ -1,4 +1,4 @@
-"""A child that is forked without exec: what it keeps of its parent, and how it ends."""
+"""Children forked without exec: inherited state and exit status."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ def ended(pid: int) -> str:
 @pytest.mark.parametrize(
     ("body", "how"),
     [
-        (lambda: None, "ended with status 0"),
-        (lambda: 1 / 0, "ended with status 1"),
-        (lambda: sys.exit(0), "ended with status 1"),
-        (lambda: signal.raise_signal(signal.SIGKILL), "was ended by signal 9"),
-        (lambda: [signal.raise_signal(number) for number in (1, 2, 10, 12, 15, 36, 63)], "ended with status 0"),
+        (lambda: None, "exited with status 0"),
+        (lambda: 1 / 0, "exited with status 1"),
+        (lambda: sys.exit(0), "exited with status 1"),
+        (lambda: signal.raise_signal(signal.SIGKILL), "was killed by signal 9"),
+        (lambda: [signal.raise_signal(number) for number in (1, 2, 10, 12, 15, 36, 63)], "exited with status 0"),
     ],
-    ids=["done", "a fault", "exit", "killed", "the signals of the supervisor"],
+    ids=["return", "exception", "exit", "killed", "ignored signals"],
 )
-def test_a_child_never_returns_into_the_code_of_its_parent(body: Callable[[], None], how: str) -> None:
+def test_child_never_returns_into_parent_code(body: Callable[[], None], how: str) -> None:
     assert ended(fork(body, "child", [])) == how
 
 
-def test_a_child_has_its_name_a_loop_of_its_own_and_only_the_descriptors_that_it_keeps() -> None:
+def test_child_has_own_name_and_loop_and_only_kept_descriptors() -> None:
     def tell(sock: socket.socket) -> None:
         asyncio.run(asyncio.sleep(0))
         present = [not errno_of(os.fstat, descriptor) for descriptor in descriptors]

@@ -1,4 +1,4 @@
-"""Landlock: what a process can still do with files and to other processes."""
+"""Landlock restrictions on file access and signals."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.forked import errno_of, in_child
 pytestmark = pytest.mark.skipif(not landlock.version(), reason="the kernel has no Landlock")
 
 
-def test_each_path_keeps_the_rights_of_its_rule_and_no_others(tmp_path: Path) -> None:
+def test_each_path_has_only_the_rights_of_its_rule(tmp_path: Path) -> None:
     rules = {
         "read": landlock.READ,
         "write": landlock.WRITE,

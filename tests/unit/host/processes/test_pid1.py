@@ -1,4 +1,4 @@
-"""The daemon as the first process of a container."""
+"""The daemon as PID 1 of a container."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from tests.forked import errno_of, in_child
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
 @pytest.mark.parametrize(("signalled", "status"), [(False, 7), (True, 128 + signal.SIGTERM)])
-def test_process_1_waits_for_orphans_passes_signals_on_and_ends_as_the_daemon(signalled: bool, status: int) -> None:
+def test_pid_1_reaps_orphans_forwards_signals_and_exits_with_the_daemon(signalled: bool, status: int) -> None:
     def container() -> None:
         pid1.guard("relevo")
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(5)
         orphan = in_child(lambda: os.fork() or os._exit(0))
-        while not errno_of(os.kill, orphan, 0):  # a zombie takes signals too
+        while not errno_of(os.kill, orphan, 0):  # kill(2) also succeeds for a zombie
             time.sleep(0.001)
         if signalled:
             os.kill(1, signal.SIGTERM)

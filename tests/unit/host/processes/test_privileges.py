@@ -1,4 +1,4 @@
-"""Users, capabilities, limits and priorities, as the kernel shows them afterwards."""
+"""Users, capabilities, limits and priorities, as reported by the kernel."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ def status() -> dict[str, list[str]]:
     return {name: values for name, *values in map(str.split, Path("/proc/self/status").read_text().splitlines())}
 
 
-def test_another_user_has_the_capabilities_that_were_kept_and_no_way_back() -> None:
+def test_change_user_is_permanent_and_keeps_only_listed_capabilities() -> None:
     kept = frozenset({CAP_NET_RAW, CAP_BPF})
     mask = sum(1 << number for number in kept)
     if libc.effective_capabilities() & mask != mask or "4294967295" not in Path("/proc/self/uid_map").read_text():
-        pytest.skip("not root of the machine")
+        pytest.skip("requires root in the initial user namespace")
 
     def change() -> tuple[dict[str, list[str]], int]:
         os.setgroups([7])
@@ -46,12 +46,12 @@ def test_another_user_has_the_capabilities_that_were_kept_and_no_way_back() -> N
         ((CAP_SYS_ADMIN, CAP_BPF, CAP_PERFMON), False),
     ],
 )
-def test_who_may_load_programs(monkeypatch: pytest.MonkeyPatch, held: tuple[int, ...], enough: bool) -> None:
+def test_capabilities_required_to_load_bpf(monkeypatch: pytest.MonkeyPatch, held: tuple[int, ...], enough: bool) -> None:
     monkeypatch.setattr(libc, "effective_capabilities", lambda: sum(1 << number for number in held))
     assert privileges.may_load_programs() is enough
 
 
-def test_settings_of_a_worker_are_used_and_one_that_is_refused_costs_no_other() -> None:
+def test_failing_process_setting_does_not_block_the_others() -> None:
     def use(processor: int) -> tuple[int, int, set[int], tuple[int, int]]:
         refused = privileges.apply_settings(ProcessSettings(nice=19, cpus=(processor,), realtime_limit_us=5000))
         return len(refused), os.nice(0), os.sched_getaffinity(0), resource.getrlimit(resource.RLIMIT_RTTIME)
@@ -62,7 +62,7 @@ def test_settings_of_a_worker_are_used_and_one_that_is_refused_costs_no_other() 
     assert privileges.apply_settings(ProcessSettings()) == []
 
 
-def test_real_time_is_not_inherited() -> None:
+def test_realtime_policy_is_not_inherited() -> None:
     def enable() -> tuple[str, int, int, int]:
         refusal = privileges.enable_realtime(3)
         policy = os.sched_getscheduler(0) & ~os.SCHED_RESET_ON_FORK
@@ -71,11 +71,11 @@ def test_real_time_is_not_inherited() -> None:
     assert privileges.enable_realtime(1000), "there is no such priority"
     refusal, *scheduling = in_child(enable)
     if "not permitted" in refusal:
-        pytest.skip("no right to real-time scheduling")
+        pytest.skip("real-time scheduling is not permitted")
     assert (refusal, scheduling) == ("", [os.SCHED_RR, 3, os.SCHED_OTHER])
 
 
-def test_the_limit_of_open_files_is_raised_at_least_to_the_hard_one() -> None:
+def test_descriptor_limit_is_raised_to_at_least_the_hard_limit() -> None:
     def raised() -> tuple[int, int, int]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (500, 1000))
         return (
@@ -87,8 +87,8 @@ def test_the_limit_of_open_files_is_raised_at_least_to_the_hard_one() -> None:
     assert set(in_child(raised)) in ({1000}, {privileges.MAX_DESCRIPTORS})
 
 
-@pytest.mark.parametrize(("name", "changed"), [("k", True), ("kk", False)], ids=["short", "longer than there is room"])
-def test_the_first_word_of_the_command_line_is_changed_and_no_other(name: str, changed: bool) -> None:
+@pytest.mark.parametrize(("name", "changed"), [("k", True), ("kk", False)], ids=["short", "too long"])
+def test_only_argv0_is_replaced(name: str, changed: bool) -> None:
     def words() -> list[bytes]:
         return Path("/proc/self/cmdline").read_bytes().rstrip(b"\0").split(b"\0")
 

@@ -1,4 +1,4 @@
-"""Commands: how they end, the time limit, the identity, and arguments that no shell sees."""
+"""Running commands: exit status, timeout, user, and arguments passed without a shell."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def run(*argv: str, limit_s: float = 10.0, identity: Identity | None = None) -> 
 
 
 def run_too_long(ready: Path, *argv: str) -> CommandResult:
-    """Run a command that writes a line to ``ready`` when it is where the test wants it: its time is over just then."""
+    """Run a command, and trigger its timeout as soon as it has written a line to ``ready``."""
 
     async def work() -> CommandResult:
         running = asyncio.create_task(run_command(argv, limit_s=LIMIT_S))
@@ -54,13 +54,13 @@ def run_too_long(ready: Path, *argv: str) -> CommandResult:
 
 
 def put_forward(seconds: float) -> None:
-    """Put the clock of the running loop forward."""
+    """Advance the clock of the running loop."""
     loop = asyncio.get_running_loop()
     loop.time = lambda: time.monotonic() + seconds  # type: ignore[method-assign]
 
 
 def alive(pid: int) -> bool:
-    """Whether a process is there and no zombie."""
+    """Whether a process exists and is not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] not in "ZX"
     except OSError:
@@ -80,15 +80,15 @@ def test_status_0_succeeds_without_a_reason() -> None:
     assert (result.succeeded, result.reason) == (True, "")
 
 
-def test_a_command_that_ended_while_this_process_was_kept_waiting_has_its_status(tmp_path: Path) -> None:
-    """Several, as the loop may hear of one in time."""
+def test_command_that_exited_during_a_stall_does_not_time_out(tmp_path: Path) -> None:
+    """Runs several commands, because the loop may detect one exit in time."""
 
     async def work() -> list[CommandResult]:
         argvs = [["/bin/sh", "-c", f"mkdir {tmp_path}/$$; exit 3"] for _ in range(8)]
         running = [asyncio.create_task(run_command(argv, limit_s=LIMIT_S)) for argv in argvs]
         while len(os.listdir(tmp_path)) < len(running):
             await asyncio.sleep(0.001)
-        assert wait_until(lambda: not any(alive(int(pid)) for pid in os.listdir(tmp_path)))  # nothing else runs here meanwhile
+        assert wait_until(lambda: not any(alive(int(pid)) for pid in os.listdir(tmp_path)))  # blocks the event loop
         put_forward(LIMIT_S)
         return await asyncio.gather(*running)
 
@@ -96,19 +96,19 @@ def test_a_command_that_ended_while_this_process_was_kept_waiting_has_its_status
 
 
 @pytest.mark.parametrize("status", [1, 2, 255])
-def test_another_status_is_returned(status: int) -> None:
+def test_nonzero_status_is_returned(status: int) -> None:
     result = run("/bin/sh", "-c", f"exit {status}")
     assert result == CommandResult(Outcome.EXITED, status, f"exited with status {status}")
     assert not result.succeeded
 
 
-def test_a_signal_is_returned() -> None:
+def test_terminating_signal_is_returned() -> None:
     result = run("/bin/sh", "-c", "kill -SEGV $$")
-    assert result == CommandResult(Outcome.SIGNALLED, signal.SIGSEGV, "ended by signal 11")
+    assert result == CommandResult(Outcome.SIGNALLED, signal.SIGSEGV, "killed by signal 11")
     assert not result.succeeded
 
 
-def test_a_command_that_cannot_start_has_a_reason(tmp_path: Path) -> None:
+def test_start_failure_has_a_reason(tmp_path: Path) -> None:
     plain = tmp_path / "plain"
     plain.write_bytes(b"\x7fELF\0 of another machine")
     reasons = {str(tmp_path / "missing"): errno.ENOENT, str(plain): errno.EACCES}
@@ -120,7 +120,7 @@ def test_a_command_that_cannot_start_has_a_reason(tmp_path: Path) -> None:
     assert not run(str(plain)).succeeded
 
 
-def test_arguments_reach_the_program_as_they_are(tmp_path: Path) -> None:
+def test_arguments_are_passed_without_shell_expansion(tmp_path: Path) -> None:
     out = tmp_path / "out"
     hostile = ("$(touch pwned)", "; touch pwned", "`touch pwned`", "a b", "", "*", "'\"\\", "| cat", "é\n2", "--help", "&&")
     assert run(script(tmp_path, "odd; name $(x) &", f"printf '%s\\n' \"$@\" > {out}"), *hostile).succeeded
@@ -129,7 +129,7 @@ def test_arguments_reach_the_program_as_they_are(tmp_path: Path) -> None:
     assert not Path("pwned").exists()
 
 
-def test_a_program_and_arguments_that_are_no_utf_8_are_found_and_passed_on(tmp_path: Path) -> None:
+def test_non_utf_8_program_and_arguments_are_preserved(tmp_path: Path) -> None:
     path = os.fsdecode(bytes(tmp_path) + b"/pr\xfcfen")
     Path(path).write_text('#!/bin/sh\nprintf %s "$1" > "$0.out"\n')
     Path(path).chmod(0o755)
@@ -139,7 +139,7 @@ def test_a_program_and_arguments_that_are_no_utf_8_are_found_and_passed_on(tmp_p
     assert Path(f"{path}.out").read_bytes() == b"gr\xfcn"
 
 
-def test_a_command_reads_nothing_and_its_output_is_dropped(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_stdin_is_empty_and_output_is_discarded(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     out = tmp_path / "out"
     noisy = script(tmp_path, "noisy", f"cat > {out}; yes | head -c 300000; yes | head -c 300000 >&2; echo done >> {out}")
     assert run(noisy).succeeded
@@ -147,7 +147,7 @@ def test_a_command_reads_nothing_and_its_output_is_dropped(tmp_path: Path, capfd
     assert capfd.readouterr() == ("", "")
 
 
-def test_many_commands_end_without_a_thread_for_each() -> None:
+def test_waiting_for_commands_uses_no_threads() -> None:
     async def many() -> tuple[list[CommandResult], int]:
         wait_by_descriptors()
         tasks = [asyncio.create_task(run_command(["/bin/sleep", "0.2"], limit_s=10.0)) for _ in range(30)]
@@ -155,13 +155,13 @@ def test_many_commands_end_without_a_thread_for_each() -> None:
         threads = threading.active_count()
         return await asyncio.gather(*tasks), threads
 
-    former = threading.active_count()  # among them may be one that is just ending
+    former = threading.active_count()  # may include a thread that is just exiting
     results, threads = asyncio.run(many())
     assert results == [CommandResult(Outcome.EXITED)] * 30
     assert threads <= former
 
 
-def test_a_command_leads_its_own_session(tmp_path: Path) -> None:
+def test_command_is_a_session_leader(tmp_path: Path) -> None:
     out = tmp_path / "out"
     assert run("/bin/sh", "-c", f"echo $$ $(cut -d' ' -f6 /proc/$$/stat) > {out}").succeeded
     pid, session = out.read_text().split()
@@ -169,22 +169,22 @@ def test_a_command_leads_its_own_session(tmp_path: Path) -> None:
     assert int(session) != os.getsid(0)
 
 
-def test_the_time_limit_ends_a_command_with_its_children(tmp_path: Path) -> None:
+def test_timeout_kills_command_and_its_children(tmp_path: Path) -> None:
     pids = tmp_path / "pids"
     result = run_too_long(pids, script(tmp_path, "hanging", f"sleep 60 & echo $! $$ > {pids}; wait"))
-    assert result == CommandResult(Outcome.TIMED_OUT, 0, "killed: it ran longer than 60 s")
+    assert result == CommandResult(Outcome.TIMED_OUT, 0, "timed out after 60 s and was killed")
     assert not result.succeeded
     assert wait_until(lambda: not any(alive(int(pid)) for pid in pids.read_text().split()))
 
 
-def test_a_command_that_handles_term_may_clean_up(tmp_path: Path) -> None:
+def test_command_can_clean_up_on_sigterm(tmp_path: Path) -> None:
     out, ready = tmp_path / "out", tmp_path / "ready"
     tidy = script(tmp_path, "tidy", f"trap 'echo cleaned > {out}; exit 0' TERM; echo > {ready}; while :; do sleep 0.02; done")
     assert run_too_long(ready, tidy).outcome is Outcome.TIMED_OUT
     assert out.read_text() == "cleaned\n"
 
 
-def test_a_command_that_ignores_term_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_that_ignores_sigterm_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "KILL_AFTER_S", 0.1)
     pid = tmp_path / "pid"
     stubborn = script(tmp_path, "stubborn", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
@@ -192,7 +192,7 @@ def test_a_command_that_ignores_term_is_killed(tmp_path: Path, monkeypatch: pyte
     assert not alive(int(pid.read_text()))
 
 
-def test_a_child_that_ignores_term_is_killed_after_its_parent_has_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_child_that_ignores_sigterm_is_killed_after_its_parent_exits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "KILL_AFTER_S", 0.1)
     pid = tmp_path / "pid"
     child = script(tmp_path, "child", f"trap '' TERM; echo $$ > {pid}; while :; do sleep 0.05; done")
@@ -205,7 +205,7 @@ def test_a_child_that_ignores_term_is_killed_after_its_parent_has_ended(tmp_path
             os.kill(number, signal.SIGKILL)
 
 
-def test_a_child_left_behind_in_time_goes_on(tmp_path: Path) -> None:
+def test_background_child_survives_normal_exit(tmp_path: Path) -> None:
     pid = tmp_path / "pid"
     assert run(script(tmp_path, "starter", f"sleep 30 & echo $! > {pid}")).succeeded
     number = int(pid.read_text())
@@ -213,7 +213,7 @@ def test_a_child_left_behind_in_time_goes_on(tmp_path: Path) -> None:
     os.kill(number, signal.SIGKILL)
 
 
-def test_a_cancelled_caller_ends_the_command(tmp_path: Path) -> None:
+def test_cancellation_kills_the_command(tmp_path: Path) -> None:
     pid = tmp_path / "pid"
     hanging = script(tmp_path, "hanging", f"echo $$ > {pid}; exec sleep 60")
 
@@ -235,7 +235,7 @@ def test_a_cancelled_caller_ends_the_command(tmp_path: Path) -> None:
 
 
 @ROOT_ONLY
-def test_a_command_runs_as_its_identity_without_other_groups() -> None:
+def test_command_runs_as_its_user_without_supplementary_groups() -> None:
     nobody = pwd.getpwnam("nobody")
     identity = find_identity("nobody")
     groups = os.getgroups()
@@ -251,23 +251,23 @@ def test_a_command_runs_as_its_identity_without_other_groups() -> None:
 
 
 @ROOT_ONLY
-def test_a_command_that_may_not_be_killed_has_timed_out_all_the_same() -> None:
+def test_command_times_out_without_cap_kill() -> None:
     def without_cap_kill() -> CommandResult:
         libc.keep_capabilities(frozenset((privileges.CAP_SETUID, privileges.CAP_SETGID)))
         return run("/bin/sleep", "2", limit_s=0.01, identity=find_identity("nobody"))
 
     result = in_child(without_cap_kill)
-    assert (result.outcome, "lacks CAP_KILL" in result.reason) == (Outcome.TIMED_OUT, True)
+    assert (result.outcome, "needs CAP_KILL" in result.reason) == (Outcome.TIMED_OUT, True)
 
 
-def test_what_a_command_leaves_behind_ends_with_its_output(tmp_path: Path) -> None:
-    """It would run on beside the one that the next question leaves behind."""
+def test_background_children_are_killed_when_output_is_captured(tmp_path: Path) -> None:
+    """Otherwise they would accumulate with each run."""
     command = Command([script(tmp_path, "lister", "sleep 30 > /dev/null & echo $!")], None)
     number = int(asyncio.run(output_of(command, 10.0)))
     assert wait_until(lambda: not alive(number))
 
 
-def test_no_more_commands_start_at_once_than_their_caller_allows(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_semaphore_limits_concurrent_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     starting, most = [], 0
 
     async def start(*argv: str, real: Callable[..., Any] = asyncio.create_subprocess_exec, **how: Any) -> Any:
@@ -291,7 +291,7 @@ def test_no_more_commands_start_at_once_than_their_caller_allows(monkeypatch: py
 
 
 @pytest.mark.parametrize("first", ["", "\n#!/bin/sh\n", "#/bin/bash\n", "!#/bin/bash\n", "\ufeff#!/bin/sh\n", "#!\n"])
-def test_the_shell_runs_a_text_that_names_no_interpreter(tmp_path: Path, first: str) -> None:
+def test_script_without_shebang_is_run_by_the_shell(tmp_path: Path, first: str) -> None:
     path = Path(script(tmp_path, "check", ""))
     path.write_text(f'{first}test "$1" = "a; b" && exit 7\n')
     assert problem_of(Command((str(path),), None)) == ""
@@ -299,14 +299,14 @@ def test_the_shell_runs_a_text_that_names_no_interpreter(tmp_path: Path, first: 
 
 
 @pytest.mark.parametrize("first", ["#!/bin/sh", "\ufeff#!/bin/sh", "true"])
-def test_a_script_with_the_line_ends_of_windows_cannot_run(tmp_path: Path, first: str) -> None:
+def test_script_with_crlf_line_endings_is_rejected(tmp_path: Path, first: str) -> None:
     path = Path(script(tmp_path, "check", ""))
     path.write_bytes(f"{first}\r\nexit 0\r\n".encode())
-    assert problem_of(Command((str(path),), None)).endswith("has the line ends of Windows")
+    assert problem_of(Command((str(path),), None)).endswith("has Windows (CRLF) line endings")
 
 
 @pytest.mark.parametrize("written", ["</dev/tcp/127.0.0.1/{}", "< /dev/tcp/localhost/{}", ">/dev/tcp/127.0.0.1/{}"])
-def test_a_redirection_to_a_port_connects(written: str) -> None:
+def test_dev_tcp_redirection_connects(written: str) -> None:
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
         port = server.getsockname()[1]
@@ -317,7 +317,7 @@ def test_a_redirection_to_a_port_connects(written: str) -> None:
         assert run(*command.argv).succeeded
 
 
-def test_a_redirection_to_a_port_fails_in_time_and_for_a_port_that_is_none() -> None:
+def test_dev_tcp_redirection_fails_on_timeout_and_unknown_service() -> None:
     with socket.create_server(("127.0.0.1", 0), backlog=0) as server, socket.create_connection(server.getsockname()):
         assert run(f"</dev/tcp/127.0.0.1/{server.getsockname()[1]}", limit_s=0.05).outcome is Outcome.TIMED_OUT
     assert run("</dev/tcp/127.0.0.1/no-such-service").number == 1

@@ -1,4 +1,4 @@
-"""A filter of system calls: what is kept works, and all else is an error and no crash."""
+"""The seccomp filter: allowed calls work, and all others fail with EPERM instead of killing the process."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(not seccomp.available(), reason="libseccomp is n
 
 
 @pytest.mark.parametrize("threads", [False, True])
-def test_only_what_was_named_is_kept(threads: bool) -> None:
+def test_only_listed_calls_are_allowed(threads: bool) -> None:
     def thread() -> bool:
         try:
             threading.Thread(target=int).start()

@@ -1,4 +1,4 @@
-"""Words to the service manager."""
+"""Notifications to systemd."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from relevo.host.processes import systemd
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_systemd_is_told_where_it_listens_and_missed_where_not(
+def test_notify_reaches_systemd_and_ignores_missing_socket(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, abstract: bool
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", f"{'@' * abstract}{tmp_path}/s")
-    systemd.notify("unheard")
+    systemd.notify("no listener")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind("\0" * abstract + f"{tmp_path}/s")
         systemd.notify("READY=1")

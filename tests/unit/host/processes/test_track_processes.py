@@ -1,4 +1,4 @@
-"""Processes by name, with real processes."""
+"""``vrrp_track_process`` with real processes."""
 
 import contextlib
 import subprocess
@@ -28,7 +28,7 @@ def kind(process, *parameters, **changes):
 
 
 def expect(watcher, count):
-    """Wait until the watcher counts so many; it sees what the kernel reports, or looks by itself."""
+    """Wait until the watcher reports ``count`` processes, from kernel events or by scanning /proc."""
     end = time.monotonic() + LIMIT_S
     while watcher.counts()["kind"] != count and time.monotonic() < end:
         if watcher.fileno() is not None:
@@ -46,7 +46,7 @@ def watcher():
     watcher.close()
 
 
-def test_processes_that_begin_and_end_are_counted(watcher, tmp_path):
+def test_process_starts_and_exits_are_counted(watcher, tmp_path):
     name = f"rel{id(tmp_path) % 10**6}"
     (tmp_path / name).symlink_to("/bin/sleep")
     watcher.watch((kind(name),))
@@ -59,14 +59,14 @@ def test_processes_that_begin_and_end_are_counted(watcher, tmp_path):
     expect(watcher, 0)
 
 
-def test_the_full_command_is_compared_with_its_parameters(watcher):
+def test_full_command_matches_parameters(watcher):
     code = "import time; time.sleep(60)"
     watcher.watch((kind(sys.executable, "-c", code, match=ParameterMatch.EXACT, full_command=True),))
     with running(sys.executable, "-c", code):
         expect(watcher, 1)
 
 
-def test_a_child_that_nobody_waited_for_does_not_run(watcher, tmp_path):
+def test_zombie_is_not_counted(watcher, tmp_path):
     name = f"zom{id(tmp_path) % 10**6}"
     (tmp_path / name).symlink_to("/bin/true")
     process = subprocess.Popen([str(tmp_path / name)])
@@ -97,8 +97,8 @@ process.kill()
 
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
-def test_in_a_pid_namespace_events_that_others_asked_for_are_not_taken(watcher):
-    """The host's listener makes the kernel send PIDs from outside to everybody in its network namespace."""
+def test_host_events_are_ignored_in_a_pid_namespace(watcher):
+    """A listener on the host makes the kernel send host PIDs to every subscriber in its network namespace."""
     argv = ["unshare", "--pid", "--fork", "--mount-proc", sys.executable, "-c", IN_A_CONTAINER]
     done = subprocess.run(argv, capture_output=True, text=True, timeout=60, check=False)
     assert (done.stdout, done.stderr) == ("1\n", "")
@@ -118,5 +118,5 @@ def test_in_a_pid_namespace_events_that_others_asked_for_are_not_taken(watcher):
         (ParameterMatch.PARTIAL, (), True),
     ],
 )
-def test_parameters(match, parameters, expected):
+def test_parameter_match_modes(match, parameters, expected):
     assert parameters_match(kind("x", *parameters, match=match), b"-g\0on\0") is expected

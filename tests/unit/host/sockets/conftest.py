@@ -1,4 +1,4 @@
-"""Two machines on a cable, for sockets that must hear another one."""
+"""Two network namespaces joined by a veth pair, for sockets that need a peer."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def await_input(*sockets: Any) -> None:
 
 @pytest.fixture(scope="session")
 def laid() -> Iterator[list[Cable]]:
-    """The cable, once a test has asked for it."""
+    """Caches the veth pair after its first use."""
     cables: list[Cable] = []
     yield cables
     for made, _ in cables:
@@ -42,7 +42,7 @@ def laid() -> Iterator[list[Cable]]:
 
 @pytest.fixture
 def cable(namespaces: None, laid: list[Cable]) -> Cable:
-    """The namespaces of ``ADDRESSES``, and eth0 of "here". All tests have the same ones, and change nothing in them."""
+    """The namespaces of ``ADDRESSES``, and eth0 of "here". All tests share them, and must not change them."""
     if not laid:
         made = NetworkNamespaces()
         for name in ADDRESSES:

@@ -1,4 +1,4 @@
-"""What a node announces of an address is what another one hears as a claim to it."""
+"""An address announcement from one node is received as a claim by another."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.namespaces
 
 
 @pytest.mark.parametrize(("ours", "other"), [("10.3.0.100", "10.3.0.101"), ("fd03::100", "fd03::101")])
-def test_claims_to_our_addresses_are_heard_some_at_a_time_and_no_others(cable: Cable, ours: str, other: str) -> None:
+def test_only_claims_to_own_addresses_are_received_in_batches(cable: Cable, ours: str, other: str) -> None:
     made, _ = cable
     with made.inside("here"):
         listener = ClaimListener(ipv6=":" in ours)
@@ -33,7 +33,7 @@ def test_claims_to_our_addresses_are_heard_some_at_a_time_and_no_others(cable: C
         assert sender.send(replace(link, name="gone"), ours) == "No such device"
 
 
-def test_of_all_packets_only_the_advert_of_an_owner_on_this_link_is_heard(cable: Cable) -> None:
+def test_only_on_link_owner_adverts_are_received(cable: Cable) -> None:
     made, _ = cable
     with made.inside("here"):
         listener = OwnerListener()

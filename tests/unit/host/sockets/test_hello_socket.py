@@ -1,4 +1,4 @@
-"""The socket between directors: which address it takes, whom it tells, and whom it believes."""
+"""The hello socket: selection of the local address, peers, and authentication."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ UNREACHABLE = "192.0.2.9"
     ("known", "their_key", "heard"),
     [(MASTER, "ours", [(MASTER, HELLO)]), (MASTER, "other", [(MASTER, "another key")]), (STRANGER, "ours", [])],
 )
-def test_a_director_of_the_file_is_heard_if_it_has_the_key(
+def test_hello_is_accepted_from_configured_peer_with_the_same_key(
     cable: Cable, monkeypatch: pytest.MonkeyPatch, known: str, their_key: str, heard: list[object]
 ) -> None:
     made, _ = cable
@@ -39,12 +39,12 @@ def test_a_director_of_the_file_is_heard_if_it_has_the_key(
         assert (ours.others, ours.receive()) == ([known], heard)
 
 
-def test_a_node_that_cannot_take_part_is_told_why(cable: Cable, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_open_failure_reports_the_cause(cable: Cable, monkeypatch: pytest.MonkeyPatch) -> None:
     made, _ = cable
     monkeypatch.setattr(key_files, "_keys", key_files.keys_in(["/no/such/key"]))
     with made.inside("here"), closing(DirectorPort([OURS], "")):
         for directors, key_file, said in (
-            ([MASTER, UNREACHABLE], "", "no address"),
+            ([MASTER, UNREACHABLE], "", "none of the addresses"),
             ([OURS], "", "Address already in use"),
             ([OURS], "/no/such/key", "/no/such/key"),
         ):
@@ -54,7 +54,7 @@ def test_a_node_that_cannot_take_part_is_told_why(cable: Cable, monkeypatch: pyt
 
 @pytest.mark.usefixtures("lone_host")
 @pytest.mark.parametrize(("network", "length"), [("10.3.0.", 24), ("fd03::", 64)])
-def test_a_second_address_in_a_network_is_its_own_and_one_that_it_may_only_bind_is_not(network: str, length: int) -> None:
+def test_secondary_address_is_local_but_nonlocal_bind_address_is_not(network: str, length: int) -> None:
     first, second, other = (f"{network}{number}" for number in (1, 2, 3))
     for address in (first, second):
         shell(f"ip address add {address}/{length} dev eth0 nodad")

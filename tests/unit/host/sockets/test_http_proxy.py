@@ -1,4 +1,4 @@
-"""Requests through the proxy that the environment names. Proxy and server are this test's own, on the loopback interface."""
+"""Requests through the HTTP proxy set in the environment. The test runs its own proxy and server on loopback."""
 
 import asyncio
 import contextlib
@@ -13,7 +13,7 @@ from tests.unit.probes.certificates import self_signed
 
 NAME = "chat.example"
 ACCOUNT = b"Proxy-Authorization: Basic " + b64encode(b"me:hush/@")
-REFUSES = "it refuses the account"
+REFUSES = "credentials rejected"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 
@@ -30,7 +30,7 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
         ("2001:db8::443", "2001:db8::443", True),
     ],
 )
-def test_this_host_and_those_of_no_proxy_are_reached_directly(no_proxy, host, is_direct):
+def test_localhost_and_no_proxy_entries_bypass_the_proxy(no_proxy, host, is_direct):
     assert (proxy_for("https", host, 443, {"https_proxy": "proxy:3128", "NO_PROXY": no_proxy}) is None) == is_direct
 
 
@@ -44,13 +44,13 @@ def test_this_host_and_those_of_no_proxy_are_reached_directly(no_proxy, host, is
         ({"https_proxy": "http://me:12/hush#@a:1"}, "proxy a:1 (https_proxy)"),
     ],
 )
-def test_the_variable_of_the_scheme_counts_and_lower_case_first(environment, chosen):
+def test_scheme_variable_is_used_and_lower_case_wins(environment, chosen):
     assert str(proxy_for("https", NAME, 443, environment)) == chosen
 
 
 @pytest.mark.parametrize("value", ["socks5://me:hush@a:1", "http://me:hush", "http://me:hush@", "http://[hush", "me:hush://@a"])
-def test_a_variable_that_names_no_http_proxy_is_an_error_without_its_value(value):
-    with pytest.raises(ValueError, match="https_proxy names no HTTP proxy") as raised:
+def test_invalid_proxy_variable_is_an_error_without_its_value(value):
+    with pytest.raises(ValueError, match="https_proxy is not a valid HTTP proxy URL") as raised:
         proxy_for("https", NAME, 443, {"https_proxy": value})
     assert "hush" not in str(raised.value)
 
@@ -62,7 +62,7 @@ def certificate(tmp_path_factory):
 
 @pytest.fixture
 def through(monkeypatch, certificate):
-    """Return a function that asks for a URL through a proxy, which plays the server too; it returns the heads that arrived."""
+    """Return a function that requests a URL through a proxy, which also acts as the server, and returns the request heads."""
     monkeypatch.setattr(http_client, "_refused_until", {})
     monkeypatch.setenv("SSL_CERT_FILE", certificate[0])
     serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -97,43 +97,43 @@ def through(monkeypatch, certificate):
     return lambda *arguments, **named: asyncio.run(ask(*arguments, **named))
 
 
-def test_a_proxy_gets_the_whole_url_without_the_server_s_account(through):
+def test_http_proxy_receives_full_url_without_server_credentials(through):
     (head,) = through(f"http://bot:key@{NAME}:8080/hooks?a=b")
     assert head.startswith(b"GET http://chat.example:8080/hooks?a=b HTTP/1.1\r\n")
     assert ACCOUNT in head
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
-def test_of_https_the_proxy_sees_no_path_and_the_server_no_account_of_the_proxy(through, scheme):
+def test_tunnel_hides_path_from_proxy_and_proxy_credentials_from_server(through, scheme):
     outer, inner = through(f"https://{NAME}/hooks", scheme=scheme)
     assert outer.startswith(b"CONNECT chat.example:443 HTTP/1.1\r\n")
     assert inner.startswith(b"GET /hooks HTTP/1.1\r\n")
     assert (ACCOUNT in outer, b"hooks" in outer, b"Proxy" in inner) == (True, False, False)
 
 
-def test_the_server_behind_a_tunnel_must_have_a_certificate_for_its_own_name(through):
+def test_server_certificate_is_verified_through_a_tunnel(through):
     with pytest.raises(ssl.SSLCertVerificationError, match=r"other\.example"):
         through("https://other.example/")
 
 
 @pytest.mark.parametrize(
     ("scheme", "status", "reason"),
-    [("http", 407, REFUSES), ("https", 407, REFUSES), ("https", 401, REFUSES), ("https", 403, "status 403: it does not connect")],
+    [("http", 407, REFUSES), ("https", 407, REFUSES), ("https", 401, REFUSES), ("https", 403, "CONNECT failed with status 403")],
 )
-def test_a_proxy_that_refuses_is_named_and_its_password_is_not(through, scheme, status, reason):
+def test_proxy_error_names_the_proxy_but_not_the_password(through, scheme, status, reason):
     with pytest.raises(ValueError, match=rf"^proxy 127\.0\.0\.1:\d+ \({scheme}_proxy\): {reason}") as raised:
         through(f"{scheme}://{NAME}/", b"HTTP/1.1 %d not me:hush\r\n\r\n" % status)
     assert "hush" not in str(raised.value)
 
 
-def test_an_account_that_was_refused_is_not_shown_again_at_once(through):
+def test_rejected_credentials_are_not_retried_immediately(through):
     async def ask_again():
         async with http_client.request(f"https://{NAME}/"):
             pass
 
     with pytest.raises(ValueError, match=REFUSES):
         through(f"https://{NAME}/", b"HTTP/1.1 407 no\r\n\r\n")
-    with pytest.raises(ValueError, match=REFUSES):  # the proxy has ended: a connection would be refused
+    with pytest.raises(ValueError, match=REFUSES):  # the proxy has stopped, so a connection attempt would be refused
         asyncio.run(ask_again())
     http_client._refused_until.clear()
     with pytest.raises(ValueError, match=r"\(https_proxy\): Connection refused"):

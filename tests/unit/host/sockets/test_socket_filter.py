@@ -1,4 +1,4 @@
-"""Filters of sockets: what they pass, run here as the kernel runs them, and that older kernels have room for them."""
+"""Socket filters, run in a small classic BPF interpreter, and their size on older kernels."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ OPTIONS_OF_A_SOCKET = 20_480
 def passes(
     program: Sequence[Instruction], data: bytes, *, outgoing: bool = False, random: int = 0, ethertype: int = 0x86DD
 ) -> bool:
-    """Run a program on what the socket gets, which begins with the network header."""
+    """Run a program on a packet that begins with the network header."""
     auxiliary = {ETHERTYPE: ethertype, PACKET_TYPE: 4 * outgoing, RANDOM: random}
     accumulator = at = 0
     while True:
@@ -51,7 +51,7 @@ def passes(
 
 
 @pytest.mark.parametrize("ipv6", [False, True])
-def test_known_senders_pass_and_one_in_so_many_others(ipv6: bool) -> None:
+def test_known_senders_pass_and_others_are_sampled(ipv6: bool) -> None:
     known, stranger = ("fe80::2", "fe80::3") if ipv6 else ("10.0.0.2", "10.0.0.3")
 
     def packet(source: str) -> bytes:
@@ -63,7 +63,7 @@ def test_known_senders_pass_and_one_in_so_many_others(ipv6: bool) -> None:
     assert passes(program, packet(stranger), random=(1 << 22) - 1)
 
 
-def test_arp_of_others_about_our_addresses_passes() -> None:
+def test_incoming_arp_for_own_addresses_passes() -> None:
     ours, another = (gratuitous_arp(HARDWARE, address)[14:] for address in ("10.0.0.2", "10.0.0.3"))
     program = accept_claims(["10.0.0.1", "10.0.0.2"])
     assert passes(program, ours)
@@ -71,7 +71,7 @@ def test_arp_of_others_about_our_addresses_passes() -> None:
     assert not passes(program, another)
 
 
-def test_neighbour_advertisements_of_others_for_our_addresses_pass() -> None:
+def test_incoming_neighbour_advertisements_for_own_addresses_pass() -> None:
     ours, another = (neighbour_advertisement(HARDWARE, address)[14:] for address in ("fd00::2", "fd00::3"))
     program = accept_advertisements(["fd00::1", "fd00::2"])
     assert passes(program, ours)
@@ -79,10 +79,10 @@ def test_neighbour_advertisements_of_others_for_our_addresses_pass() -> None:
     assert not passes(program, another)
     assert not passes(program, ours, ethertype=0x0800)
     assert not passes(program, ours[:6] + b"\x11" + ours[7:]), "UDP"
-    assert not passes(program, ours[:40] + b"\x87" + ours[41:]), "a solicitation asks for the address"
+    assert not passes(program, ours[:40] + b"\x87" + ours[41:]), "neighbour solicitation"
 
 
-def test_of_routes_only_those_of_a_protocol_pass() -> None:
+def test_route_filter_passes_only_the_given_protocol() -> None:
     def message(kind: int, protocol: int) -> bytes:
         return bytes(4) + kind.to_bytes(2, sys.byteorder) + bytes(15) + bytes((protocol,))
 
@@ -92,8 +92,8 @@ def test_of_routes_only_those_of_a_protocol_pass() -> None:
     assert [passes(program, message(kind, 3)) for kind in (new_route, deleted_route, new_rule)] == [False, False, True]
 
 
-def test_older_kernels_have_room_for_a_filter_and_its_successor() -> None:
-    """Else a host with 65 virtual IPv6 addresses has no filter, and its director reads every packet."""
+def test_two_filters_fit_into_optmem_max_of_older_kernels() -> None:
+    """Otherwise a host with 65 IPv6 VIPs has no filter, and its VRRP process reads every packet."""
     addresses = [f"fd00::{number:x}" for number in range(MAX_ADDRESSES)]
     for program in (accept_advertisements(addresses), accept_senders(addresses, 1024, ipv6=True)):
         least = 8 * len(program)  # the kernel translates an instruction into one or more of eight bytes

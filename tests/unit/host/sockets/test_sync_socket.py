@@ -1,4 +1,4 @@
-"""Sockets of synchronisation: groups of both IP versions, peers by address; other senders are ignored."""
+"""Connection sync sockets: IPv4 and IPv6 multicast groups, and unicast peers. Other senders are ignored."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def spaces(namespaces: None) -> Iterator[NetworkNamespaces]:
     for name in ADDRESSES:
         made.make(name)
     for name in ADDRESSES:
-        with made.inside(name):  # so that the link-local address is usable at once: later it would be another source
+        with made.inside(name):  # makes the link-local address usable immediately, so that the source stays the same
             Path("/proc/sys/net/ipv6/conf/default/accept_dad").write_text("0")
     with made.inside("here"), netlink() as ip:
         bring_up(ip, "lo")
@@ -116,8 +116,8 @@ def test_a_missing_interface_is_an_error(spaces: NetworkNamespaces) -> None:
             open_()
 
 
-@pytest.mark.parametrize(("group", "stranger"), [("224.0.0.81", "10.9.0.9"), ("ff02::81", "fd09::9")])
-def test_in_a_flood_of_forged_messages_known_directors_are_heard(spaces: NetworkNamespaces, group: str, stranger: str) -> None:
+@pytest.mark.parametrize(("group", "other_sender"), [("224.0.0.81", "10.9.0.9"), ("ff02::81", "fd09::9")])
+def test_filter_passes_known_peers_during_a_flood(spaces: NetworkNamespaces, group: str, other_sender: str) -> None:
     with spaces.inside("there"):
         receiver = SyncReceiver("wire", group, PORT)
     with spaces.inside("here"):
@@ -125,7 +125,7 @@ def test_in_a_flood_of_forged_messages_known_directors_are_heard(spaces: Network
     try:
         sender.send(b"first")
         ((_, source),) = received(receiver, 1)
-        receiver.limit([stranger], 1 << 20)
+        receiver.limit([other_sender], 1 << 20)
         for _ in range(100):
             sender.send(b"forged")
         assert nothing_received(receiver)

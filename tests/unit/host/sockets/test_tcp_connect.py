@@ -1,4 +1,4 @@
-"""Certificates of servers that administrators name."""
+"""TLS settings and protocol errors of outgoing connections."""
 
 import asyncio
 import os
@@ -16,7 +16,7 @@ from tests.conftest import program
 from tests.unit.probes.certificates import self_signed
 
 
-def test_an_authority_is_judged_as_every_python_does_it_before_3_13(monkeypatch, tmp_path):
+def test_strict_x509_verification_is_disabled(monkeypatch, tmp_path):
     def strict(*_, make=ssl.create_default_context, **named):
         context = make(**named)
         context.verify_flags |= ssl.VERIFY_X509_STRICT
@@ -30,7 +30,7 @@ def test_an_authority_is_judged_as_every_python_does_it_before_3_13(monkeypatch,
 
 
 @pytest.mark.parametrize("content", [None, "no certificate"])
-def test_a_file_that_is_no_authority_is_named(tmp_path, content):
+def test_invalid_ca_file_is_named_in_the_error(tmp_path, content):
     file = tmp_path / "ca.pem"
     if content is not None:
         file.write_text(content)
@@ -44,7 +44,7 @@ def test_a_file_that_is_no_authority_is_named(tmp_path, content):
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
-def test_a_server_of_another_protocol_is_named_as_one(scheme):
+def test_protocol_mismatch_suggests_the_other_scheme(scheme):
     async def speak(reader, writer):
         await reader.read(1)
         writer.write(b"220 mail.example\r\n" if scheme == "https" else b"\x15\x03\x01\x00\x02\x02F\r\n\r\n")
@@ -55,7 +55,7 @@ def test_a_server_of_another_protocol_is_named_as_one(scheme):
         async with server, request(f"{scheme}://127.0.0.1:{server.sockets[0].getsockname()[1]}/"):
             pass
 
-    other = "no HTTP: is the URL one with https" if scheme == "http" else "no TLS: is the URL one with http:"
+    other = "with HTTP: check whether the URL should use https" if scheme == "http" else "with TLS: check .* should use http:"
     with pytest.raises((ValueError, h11.RemoteProtocolError), match=other):
         asyncio.run(ask())
 
@@ -71,8 +71,8 @@ print(":".join(suite["name"] for suite in context.get_ciphers()), context.securi
 @pytest.mark.parametrize(
     ("suites", "level", "written", "oldest"), [("DEFAULT", 0, "TLSv1", "TLSv1"), ("ECDHE+AESGCM", 3, "TLSv1.3", "TLSv1_3")]
 )
-def test_suites_and_versions_are_those_of_the_system_s_openssl_cnf(tmp_path, suites, level, written, oldest):
-    """In a process of its own: OpenSSL reads the file once."""
+def test_ciphers_and_versions_follow_openssl_cnf(tmp_path, suites, level, written, oldest):
+    """Runs in a separate process, because OpenSSL reads the file only once."""
     (tmp_path / "cnf").write_text(f"{OPENSSL_CNF}CipherString = {suites}:@SECLEVEL={level}\nMinProtocol = {written}\n")
 
     def words_of(*command):

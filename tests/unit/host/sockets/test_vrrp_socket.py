@@ -1,4 +1,4 @@
-"""The sockets for adverts: what arrives how. In a flood the kernel passes on known senders, and a sample of the others."""
+"""VRRP sockets: delivery of adverts, and the flood filter, which passes known senders and a sample of the others."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def received(port: RawPort | UdpPort) -> list[str]:
     return found
 
 
-def test_a_socket_that_listens_to_everybody_can_be_told_so(cable: Cable) -> None:
+def test_removing_a_missing_filter_succeeds(cable: Cable) -> None:
     made, link = cable
     with made.inside("here"):
         port = RawPort(PortSpec(OURS, link, GROUP), link)
@@ -53,7 +53,7 @@ def test_a_socket_that_listens_to_everybody_can_be_told_so(cable: Cable) -> None
 
 
 @pytest.mark.parametrize("kind", ["raw", "udp"])
-def test_in_a_flood_a_known_sender_is_heard_and_others_now_and_then(cable: Cable, kind: str) -> None:
+def test_flood_filter_passes_known_sender_and_samples_others(cable: Cable, kind: str) -> None:
     made, link = cable
     with made.inside("here"):
         port = RawPort(PortSpec(OURS, link, GROUP), link) if kind == "raw" else UdpPort(OURS, 3117)
@@ -63,12 +63,12 @@ def test_in_a_flood_a_known_sender_is_heard_and_others_now_and_then(cable: Cable
         assert received(port) == [STRANGER] * 10
         assert port.limit([MASTER]) == ""
         heard: list[str] = []
-        for _ in range(64):  # the queue holds no more than a sample and the known sender's
+        for _ in range(64):  # the queue only needs to hold a sample and the known sender's packets
             send(made, STRANGER, COUNT // 64, protocol=protocol)
             send(made, MASTER, 1, protocol=protocol)
             heard += received(port)
         assert heard.count(MASTER) == 64
-        assert 16 <= heard.count(STRANGER) <= 256, "64 on the average"
+        assert 16 <= heard.count(STRANGER) <= 256, "64 on average"
         assert port.limit([]) == ""
         send(made, MASTER, 100, protocol=protocol)
         assert len(received(port)) <= 5
@@ -79,7 +79,7 @@ def test_in_a_flood_a_known_sender_is_heard_and_others_now_and_then(cable: Cable
         port.close()
 
 
-def test_the_same_over_ipv6(cable: Cable) -> None:
+def test_flood_filter_works_over_ipv6(cable: Cable) -> None:
     made, link = cable
     senders = ("fe80::2", "fe80::3")
     with made.inside("here"):
@@ -112,7 +112,7 @@ def test_the_same_over_ipv6(cable: Cable) -> None:
         port.close()
 
 
-def test_a_filter_has_room_for_many_senders(cable: Cable) -> None:
+def test_flood_filter_supports_many_senders(cable: Cable) -> None:
     made, link = cable
     with made.inside("here"):
         port = RawPort(PortSpec(OURS, link, GROUP), link)
@@ -136,7 +136,7 @@ def test_a_filter_has_room_for_many_senders(cable: Cable) -> None:
         (PortSpec("fd03::2", udp_port=3118), "fd03::1", None),
     ],
 )
-def test_an_advert_arrives_with_its_envelope_and_not_at_its_sender(
+def test_advert_arrives_with_envelope_and_is_not_looped_back(
     cable: Cable, spec: PortSpec, receiver: str, ttl: int | None
 ) -> None:
     made, link = cable
@@ -150,7 +150,7 @@ def test_an_advert_arrives_with_its_envelope_and_not_at_its_sender(
         assert (ours.receive(), theirs.receive()) == (None, None)
 
 
-def test_adverts_have_the_precedence_of_network_control(cable: Cable) -> None:
+def test_adverts_have_network_control_precedence(cable: Cable) -> None:
     made, link = cable
     with made.inside("there"):
         wire = socket.socket(socket.AF_INET, socket.SOCK_RAW, 112)
@@ -160,7 +160,7 @@ def test_adverts_have_the_precedence_of_network_control(cable: Cable) -> None:
         assert wire.recv(100)[1] == TOS
 
 
-def test_an_advert_with_an_authentication_header_arrives_as_it_was_signed(cable: Cable) -> None:
+def test_ah_advert_arrives_with_valid_signature(cable: Cable) -> None:
     made, link = cable
     with made.inside("here"):
         ours = open_port(PortSpec(OURS, link, GROUP, ah=True))
@@ -173,7 +173,7 @@ def test_an_advert_with_an_authentication_header_arrives_as_it_was_signed(cable:
 
 
 @pytest.mark.parametrize("udp_port", [0, 3118])
-def test_what_cannot_be_opened_or_sent_has_its_reason(cable: Cable, udp_port: int) -> None:
+def test_open_and_send_failures_report_the_cause(cable: Cable, udp_port: int) -> None:
     made, link = cable
     with made.inside("here"):
         with pytest.raises(HostError, match=f"{MASTER}.*Cannot assign requested address"):
@@ -182,7 +182,7 @@ def test_what_cannot_be_opened_or_sent_has_its_reason(cable: Cable, udp_port: in
             assert port.send(bytes(70_000), MASTER) == "Message too long"
 
 
-def test_a_macvlan_sends_from_an_ipv6_address_that_it_has_not(cable: Cable) -> None:
+def test_macvlan_can_send_from_a_non_local_ipv6_address(cable: Cable) -> None:
     made, link = cable
     with made.inside("here"):
         open_port(PortSpec("fe80::99", link, "ff02::12", sender=link)).close()
@@ -191,10 +191,10 @@ def test_a_macvlan_sends_from_an_ipv6_address_that_it_has_not(cable: Cable) -> N
 
 
 @pytest.mark.parametrize(("ours", "peer"), [(OURS, STRANGER), ("fd03::1", "fd03::2")])
-def test_a_peer_on_which_no_program_takes_adverts_is_named(cable: Cable, ours: str, peer: str) -> None:
+def test_peer_without_vrrp_daemon_is_reported(cable: Cable, ours: str, peer: str) -> None:
     made, link = cable
     with made.inside("here"), closing(open_port(PortSpec(ours, link))) as port:
         listener = UndeliveredListener(ipv6=":" in ours, with_ah=False)
-        port.send(bytes(8), peer)  # the kernel takes no error about fewer bytes
+        port.send(bytes(8), peer)  # the kernel ignores ICMP errors for shorter payloads
         await_input(listener)
         assert (listener.receive(), listener.receive()) == ({peer: Reason(Why.NO_PROGRAM)}, {})

@@ -1,6 +1,6 @@
-"""IPVS behind its netlink socket, for machines whose kernel has none. It keeps attributes as they come, and forwards nothing.
+"""A fake IPVS behind the netlink socket, for hosts without IPVS. It stores attributes as received, and forwards nothing.
 
-It answers as Linux does as far as ``tests/unit/compat/ipvsadm/session.txt`` goes, which a real kernel has to pass too.
+It behaves like Linux for everything in ``tests/unit/compat/ipvsadm/session.txt``, which a real kernel must also pass.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from relevo.wire import ipvs_netlink as wire
 from relevo.wire.ipvs_netlink import Command
 from relevo.wire.netlink import attribute, attributes, nested, read_text, read_u32, u32
 
-# The numbers of attributes are those of linux/ip_vs.h.
+# The attribute numbers are those of linux/ip_vs.h.
 SERVICE, SERVER, DAEMON = 1, 2, 3
 SERVICE_KEY, SERVER_KEY = (1, 2, 3, 4, 5), (1, 2)
 SCHEDULER = 6
@@ -26,7 +26,7 @@ SCHEDULERS = ("rr", "wrr", "wlc", "sh", "mh", "nq")
 
 
 def selected(body: bytes, group: int, kinds: Sequence[int]) -> tuple[tuple[bytes, ...], bytes]:
-    """Return what tells the entry of a request from others, and all its attributes."""
+    """Return the key of the entry in a request, and all its attributes."""
     entry = attributes(memoryview(body)).get(group, memoryview(b""))
     return tuple(bytes(attributes(entry).get(kind, b"")) for kind in kinds), bytes(entry)
 
@@ -37,7 +37,7 @@ def need(condition: object, otherwise: int) -> None:
 
 
 class SimulatedIpvs:
-    """Stands in for ``GenericNetlink``. ``told`` has the commands that changed something; each fails with ``error``, if set."""
+    """A fake ``GenericNetlink``. ``told`` records the modifying commands; every command fails with ``error``, if set."""
 
     def __init__(self) -> None:
         self.services: dict[object, tuple[bytes, dict[object, bytes]]] = {}
@@ -125,7 +125,7 @@ class SimulatedIpvs:
 
 
 def simulate(monkeypatch: pytest.MonkeyPatch, proc: Path) -> SimulatedIpvs:
-    """Have every ``Kernel`` talk to a simulated one. The folder ``proc`` is for its files."""
+    """Connect every ``Kernel`` to a simulated one. The directory ``proc`` holds its /proc files."""
     simulated = SimulatedIpvs()
     monkeypatch.setattr(kernel, "GenericNetlink", lambda family, version: simulated)
     for reader in ("planes.ipvs.plane", "planes.ipvs.sync", "compat.ipvsadm.tables"):

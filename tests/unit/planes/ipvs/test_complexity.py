@@ -1,4 +1,4 @@
-"""The kernel's table is emptied when the daemon ends: that must not take longer for each of many services."""
+"""Removing services at shutdown takes constant time per service."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ SERVER = ServerEntry(endpoint=Endpoint("10.0.0.1", 80))
 
 
 class Obeying:
-    """A kernel that carries everything out."""
+    """A kernel that accepts every change."""
 
     def change(self, wanted: Sequence[tuple[int, bytes]]) -> list[int]:
         return [0] * len(wanted)
 
 
-def test_many_services_are_removed() -> None:
+def test_removing_services_scales_linearly() -> None:
     def leaving(count: int) -> Callable[[], object]:
         plane, kernel = IpvsPlane(), cast(Any, Obeying())
         keys = [ServiceKey(Protocol.TCP, Endpoint(f"192.0.2.{number}", 80)) for number in range(count)]

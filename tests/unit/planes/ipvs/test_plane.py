@@ -1,4 +1,4 @@
-"""The ipvs plane on a simulated kernel: what it observes, sets and leaves. ``tests/conformance`` sends packets by a real one."""
+"""The ipvs data plane on a simulated kernel. ``tests/conformance`` sends packets through a real one."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def ipvs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> SimulatedIpvs:
 
 
 def table(plane: IpvsPlane, *operations: Operation) -> dict[ServiceEntry, list[ServerEntry]]:
-    """Return what a plane observes after operations."""
+    """Apply operations and return the observed table."""
     assert asyncio.run(plane.apply(operations)) == []
     return {state.service: [server.server for server in state.servers] for state in asyncio.run(plane.observe())}
 
@@ -69,7 +69,7 @@ def table(plane: IpvsPlane, *operations: Operation) -> dict[ServiceEntry, list[S
         ServiceEntry(key=ServiceKey.of_mark(7, ipv6=True), persistence_granularity=1),
     ],
 )
-def test_a_later_daemon_finds_what_a_former_one_has_declared(service: ServiceEntry) -> None:
+def test_restarted_daemon_observes_the_existing_table(service: ServiceEntry) -> None:
     servers = [
         replace(FIRST, weight=65_535, upper_threshold=10, lower_threshold=5),
         replace(SECOND, weight=0, forwarding=Forwarding.TUN, tunnel=Tunnel(TunnelKind.GUE, 6080, TunnelChecksum.REMOTE)),
@@ -79,18 +79,21 @@ def test_a_later_daemon_finds_what_a_former_one_has_declared(service: ServiceEnt
     assert table(IpvsPlane()) == {service: servers}
 
 
-def test_what_the_kernel_keeps_less_of_is_observed_as_declared_until_another_program_changes_it() -> None:
-    plane, service = IpvsPlane(), ServiceEntry(key=WEB, scheduler="twos", scheduler_flags=("flag-1",))  # which this one lacks
-    server = replace(FIRST, tunnel=Tunnel(TunnelKind.GRE))  # of no meaning for NAT
+def test_declared_entry_is_reported_until_another_program_changes_it() -> None:
+    # Not in the simulated kernel.
+    plane, service = IpvsPlane(), ServiceEntry(key=WEB, scheduler="twos", scheduler_flags=("flag-1",))
+    server = replace(FIRST, tunnel=Tunnel(TunnelKind.GRE))  # irrelevant for NAT
     assert table(plane, AddService(service), AddServer(WEB, server)) == {service: [server]}
-    assert [event.text for event in plane.events()] == [f"the kernel has no scheduler 'twos': {WEB} is served by wlc"]
+    assert [event.text for event in plane.events()] == [
+        f"scheduler 'twos' is not available in this kernel: {WEB} uses wlc instead"
+    ]
     assert plane.events() == []
     table(IpvsPlane(), EditService(ServiceEntry(key=WEB, scheduler="rr")), EditServer(WEB, replace(FIRST, weight=9)))
     assert [(seen.scheduler, servers) for seen, servers in table(plane).items()] == [("rr", [replace(FIRST, weight=9)])]
     assert list(table(plane, DeleteServer(WEB, FIRST.endpoint)).values()) == [[]]
 
 
-def test_at_its_end_the_services_of_other_programs_stay() -> None:
+def test_remove_keeps_services_of_other_programs() -> None:
     plane = IpvsPlane()
     table(IpvsPlane(), AddService(ServiceEntry(key=DNS)))
     table(plane, AddService(ServiceEntry(key=WEB)))
@@ -99,7 +102,7 @@ def test_at_its_end_the_services_of_other_programs_stay() -> None:
 
 
 @pytest.mark.parametrize(("upper", "overloaded"), [(0, False), (5, True), (6, False)])
-def test_a_server_is_overloaded_from_its_upper_threshold_on(upper: int, overloaded: bool) -> None:
+def test_server_is_overloaded_at_its_upper_threshold(upper: int, overloaded: bool) -> None:
     counted = Destination(
         address="10.2.0.1", port=80, upper_threshold=upper, active=2, inactive=3, persistent=4, counters=Counters(5, 6, 7, 8, 9)
     )
@@ -108,14 +111,14 @@ def test_a_server_is_overloaded_from_its_upper_threshold_on(upper: int, overload
     assert [getattr(state.traffic, name) for name in Counters.__struct_fields__[:5]] == [5, 6, 7, 8, 9]
 
 
-def test_time_outs_are_set_with_the_first_use_and_those_not_named_stay() -> None:
+def test_timeouts_are_set_on_first_use_and_unset_ones_are_kept() -> None:
     plane = IpvsPlane(PlaneTimeouts(tcp_s=60))
     assert asyncio.run(plane.settings()).timeouts == PlaneTimeouts(60, 120, 300)
     assert asyncio.run(plane.set_timeouts(PlaneTimeouts(udp_s=5))) == ""
     assert asyncio.run(plane.settings()).timeouts == PlaneTimeouts(60, 120, 5)
 
 
-def test_a_setting_that_is_no_longer_declared_is_as_before_the_first_change(tmp_path: Path) -> None:
+def test_removed_sysctl_is_restored_to_its_original_value(tmp_path: Path) -> None:
     plane, file = IpvsPlane(), tmp_path / "sync_threshold"
     file.write_text("3\t50\n")
     for values in ((1, 10), (2, 20)):
@@ -125,7 +128,7 @@ def test_a_setting_that_is_no_longer_declared_is_as_before_the_first_change(tmp_
     assert ("net.ipv4.vs.missing" in refusal, file.read_text()) == (True, "3 50")
 
 
-def test_an_error_of_the_kernel_is_one_of_the_plane_and_the_next_call_tries_again(ipvs: SimulatedIpvs) -> None:
+def test_kernel_error_raises_plane_error_and_next_call_retries(ipvs: SimulatedIpvs) -> None:
     plane, ipvs.error = IpvsPlane(), errno.ENOMEM
     with pytest.raises(PlaneError, match="Cannot allocate memory"):
         asyncio.run(plane.observe())
@@ -133,7 +136,7 @@ def test_an_error_of_the_kernel_is_one_of_the_plane_and_the_next_call_tries_agai
     assert table(plane) == {}
 
 
-def test_connections_and_templates_are_those_of_the_kernels_list() -> None:
+def test_connections_and_templates_are_read_from_proc() -> None:
     listed = asyncio.run(IpvsPlane().connections())
     assert listed.pop().protocol == "SCTP"
     assert [(connection.template, connection.mark) for connection in listed] == [(False, 0)] * 3 + [(True, 0)] * 2 + [(True, 7)]
@@ -143,16 +146,14 @@ def test_connections_and_templates_are_those_of_the_kernels_list() -> None:
 
 
 @pytest.mark.parametrize(("expires", "by"), [("0", Traced.TEMPLATE), ("1", Traced.SCHEDULER)])
-def test_the_kernels_setting_says_whether_a_template_leads_to_a_server_of_weight_0(
-    tmp_path: Path, expires: str, by: Traced
-) -> None:
+def test_trace_honours_expire_quiescent_template(tmp_path: Path, expires: str, by: Traced) -> None:
     plane, service = IpvsPlane(), ServiceEntry(key=WEB, persistence_timeout_s=50, persistence_granularity=32)
     (tmp_path / "expire_quiescent_template").write_text(f"{expires}\n")
     table(plane, AddService(service), AddServer(WEB, FIRST), AddServer(WEB, replace(SECOND, weight=0)))
     assert asyncio.run(plane.trace(Flow(Endpoint("10.1.0.3", 4000), WEB.endpoint))).by is by
 
 
-def test_sync_daemons_are_started_and_stopped_only_where_the_task_differs(ipvs: SimulatedIpvs) -> None:
+def test_sync_daemons_are_restarted_only_when_the_task_changes(ipvs: SimulatedIpvs) -> None:
     plane, both = IpvsPlane(), replace(MASTER, roles=frozenset(SyncRole))
     start, stop = Command.NEW_DAEMON, Command.DEL_DAEMON
     for task, commands in [
@@ -168,7 +169,7 @@ def test_sync_daemons_are_started_and_stopped_only_where_the_task_differs(ipvs: 
     assert asyncio.run(plane.sync_state(counted=False)) is None
 
 
-def test_the_sync_daemons_of_another_program_are_shown_and_left_alone(tmp_path: Path) -> None:
+def test_foreign_sync_daemons_are_reported_and_left_running(tmp_path: Path) -> None:
     asyncio.run(IpvsPlane().synchronise(MASTER, print))
     (tmp_path / "ip_vs_conn_sync").write_text("TCP 0A010002 CEE8 0A010064 0050 0A020001 1F90 ESTABLISHED SYNC 899\n")
     plane = IpvsPlane()
@@ -182,7 +183,7 @@ def test_the_sync_daemons_of_another_program_are_shown_and_left_alone(tmp_path: 
 @pytest.mark.parametrize(
     ("task", "keyword"), [(replace(MASTER, peers=("10.0.0.2",)), "peer"), (replace(MASTER, key_file="key"), "lvs_sync_key")]
 )
-def test_a_task_that_the_kernel_cannot_do_is_not_done_by_half(ipvs: SimulatedIpvs, task: SyncTask, keyword: str) -> None:
+def test_unsupported_sync_task_starts_no_daemon(ipvs: SimulatedIpvs, task: SyncTask, keyword: str) -> None:
     plane = IpvsPlane()
     problem = asyncio.run(plane.synchronise(task, print))
     state = asyncio.run(plane.sync_state(counted=False))
@@ -190,7 +191,7 @@ def test_a_task_that_the_kernel_cannot_do_is_not_done_by_half(ipvs: SimulatedIpv
     assert (keyword in problem, ipvs.told, state.problem, state.roles, state.sync_id) == (True, [], problem, (), 51)
 
 
-def test_before_a_hand_over_a_master_sends_what_a_peer_can_take_over() -> None:
+def test_complete_sync_sends_transferable_connections_from_master() -> None:
     plane = IpvsPlane()
     with socket.socket(type=socket.SOCK_DGRAM) as peer:
         peer.settimeout(5)

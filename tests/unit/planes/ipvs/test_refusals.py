@@ -1,4 +1,4 @@
-"""What error numbers of the kernel mean, and what is not sent to it."""
+"""Translation of kernel error numbers, and operations that are rejected before they reach the kernel."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SERVICE, SERVER = ServiceEntry(key=WEB), ServerEntry(endpoint=AT)
 
 
 class Answering:
-    """A kernel that answers every command with an error number, unless that is about a scheduler that it ``has``."""
+    """A kernel that fails every command with an error number, except those for the scheduler that it ``has``."""
 
     def __init__(self, error: int, has: bytes = b"?") -> None:
         self.error = error
@@ -49,7 +49,7 @@ def refused(operation: Operation, error: int) -> list[str]:
     return [str(each.reason) for each in asyncio.run(plane(error).apply([operation]))]
 
 
-def test_a_service_whose_scheduler_the_kernel_lacks_is_served_by_another_if_there_is_one() -> None:
+def test_missing_scheduler_falls_back_to_wlc_if_available() -> None:
     operation = AddService(ServiceEntry(key=WEB, scheduler="mh"))
     usual, bare = plane(errno.ENOENT, b"wlc"), plane(errno.ENOENT)
     assert asyncio.run(usual.apply([operation])) == []
@@ -67,24 +67,27 @@ def test_a_service_whose_scheduler_the_kernel_lacks_is_served_by_another_if_ther
         (AddServer(WEB, SERVER), errno.ESRCH, "service not defined"),
         (EditServer(WEB, SERVER), errno.ESRCH, "no such destination"),
         (DeleteServer(WEB, AT), errno.ENOENT, "no such destination"),
-        (EditServer(WEB, SERVER), errno.ERANGE, "the lower threshold is above the upper one"),
+        (EditServer(WEB, SERVER), errno.ERANGE, "the lower threshold is greater than the upper threshold"),
     ],
 )
-def test_an_error_number_is_told_by_what_was_asked(operation: Operation, error: int, text: str) -> None:
+def test_errno_is_translated_per_operation(operation: Operation, error: int, text: str) -> None:
     assert refused(operation, error) == [text]
 
 
 @pytest.mark.parametrize(
     ("operation", "text"),
     [
-        (AddService(ServiceEntry(key=ALL_PORTS)), "a service of every port needs persistence"),
-        (AddServer(WEB, ServerEntry(endpoint=AT, forwarding=Forwarding.FULLNAT)), "the kernel's IPVS cannot forward by FULLNAT"),
+        (AddService(ServiceEntry(key=ALL_PORTS)), "wildcard-port services require persistence"),
+        (
+            AddServer(WEB, ServerEntry(endpoint=AT, forwarding=Forwarding.FULLNAT)),
+            "the kernel's IPVS does not support forwarding method FULLNAT",
+        ),
         (EditServer(WEB, ServerEntry(endpoint=AT, weight=65_536)), "weight 65536 is not between 0 and 65535"),
         (
             AddServer(WEB, ServerEntry(endpoint=AT, forwarding=Forwarding.TUN, tunnel=Tunnel(TunnelKind.GUE))),
-            "a GUE tunnel needs a port",
+            "a GUE tunnel requires a port",
         ),
     ],
 )
-def test_what_the_kernel_would_take_and_not_serve_is_not_sent(operation: Operation, text: str) -> None:
+def test_invalid_operation_is_rejected_before_the_kernel(operation: Operation, text: str) -> None:
     assert refused(operation, 0) == [text]

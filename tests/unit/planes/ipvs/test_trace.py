@@ -1,4 +1,4 @@
-"""What IPVS would do, worked out from what the kernel shows: the cases in which the table alone misleads."""
+"""Predicting the decision of IPVS, in the cases where the service table alone is misleading."""
 
 from __future__ import annotations
 
@@ -44,21 +44,21 @@ def traced(state: ServiceState, *connections: Connection, keeps_quiesced: bool =
         (connection(GONE, template=True), Traced.SCHEDULER),
     ],
 )
-def test_an_entry_counts_if_the_kernel_would_use_it(found: Connection, by: Traced) -> None:
+def test_entry_is_used_only_if_the_kernel_would_use_it(found: Connection, by: Traced) -> None:
     assert traced(service(), found).by is by
 
 
-def test_a_template_of_a_quiesced_server_counts_by_its_sysctl() -> None:
+def test_template_of_quiesced_server_depends_on_sysctl() -> None:
     template = connection(template=True)
     assert traced(service(weight=0), template).by is Traced.TEMPLATE
     assert traced(service(weight=0), template, keeps_quiesced=False).by is Traced.SCHEDULER
 
 
-def test_the_templates_of_ftp_are_for_every_port() -> None:
+def test_ftp_templates_apply_to_every_port() -> None:
     assert traced(service(FTP), connection(virtual=Endpoint("192.0.2.80", 0), template=True)).by is Traced.TEMPLATE
 
 
-def test_a_mark_s_template_is_found_in_both_ip_versions() -> None:
+def test_fwmark_template_is_found_for_ipv4_and_ipv6() -> None:
     lines = [
         "IP  C6336400 0000 00000007 0000 0A000001 0050 NONE          30\n",
         "IP  [2001:0db8:0000:0000:0000:0000:0000:0000] 0000 [0000:0007:0000:0000:0000:0000:0000:0000] 0000 "
@@ -67,6 +67,6 @@ def test_a_mark_s_template_is_found_in_both_ip_versions() -> None:
     assert [found.mark for line in read_connections(["titles\n", *lines]) if (found := connection_of(line))] == [7, 7]
 
 
-def test_a_scheduler_whose_state_is_not_shown_picks_one_of_several() -> None:
+def test_stateful_scheduler_returns_all_candidates() -> None:
     found = traced(service(scheduler="rr"))
     assert (found.server, set(found.candidates)) == (None, {HERE, Endpoint("10.0.0.2", 80)})

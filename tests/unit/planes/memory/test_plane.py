@@ -84,7 +84,7 @@ def test_templates_are_listed_and_expire_by_the_clock():
     assert asyncio.run(made.connections()) == []
 
 
-def test_a_client_is_refused_with_the_reason():
+def test_rejected_client_gets_the_reason():
     assert MemoryPlane().connect(KEY, CLIENT) is PickRefusal.NO_SERVICE
     made = plane()
     asyncio.run(made.apply([DeleteServer(KEY, at("A")), DeleteServer(KEY, at("B"))]))

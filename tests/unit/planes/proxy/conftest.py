@@ -1,4 +1,4 @@
-"""Fixtures of the proxy plane's tests."""
+"""Fixtures for the tests of the proxy data plane."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from tests.unit.planes.proxy.rig import RELAYS, Backend, Process, proxy_process
 
 @pytest.fixture(params=RELAYS)
 def relay(request: pytest.FixtureRequest) -> str:
-    """Who moves the bytes."""
+    """The name of the relay backend."""
     return str(request.param)
 
 
 @pytest.fixture
 def plane(relay: str) -> Iterator[Process]:
-    """A proxy plane's process, which must have survived the test."""
+    """A proxy process, which must survive the test."""
     with proxy_process(relay=relay) as process:
         yield process
-        assert process.running(), "the plane's process has died"
+        assert process.running(), "the proxy process has died"
 
 
 @pytest.fixture
 def backend() -> Iterator[Callable[..., Backend]]:
-    """Makes servers that end with the test."""
+    """A factory for servers that are closed at the end of the test."""
     made: list[Backend] = []
 
     def make(*arguments: object, **options: object) -> Backend:

@@ -1,4 +1,4 @@
-"""A running proxy plane to test against: its process, small servers that send their name, and clients of many addresses."""
+"""Test harness for the proxy data plane: its process, small servers that send their name, and clients on many addresses."""
 
 from __future__ import annotations
 
@@ -41,19 +41,19 @@ CLIENT = "127.7.0.1"
 PATIENCE_S = 5.0
 
 RELAYS = ("compiled", "Python")
-"""Who moves the bytes."""
+"""The relay backends."""
 
 T = TypeVar("T")
 
 
 def library_of(relay: str) -> CDLL | None:
-    """Return the library of a relay, ``None`` for Python's; skip the test where it was not built."""
+    """Return the library of a relay backend, ``None`` for Python; skip the test if it has not been built."""
     if relay == "Python":
         return None
     try:
         return native_relay.load()
     except OSError as error:
-        pytest.skip(f"the compiled relay: {error}")
+        pytest.skip(f"the native relay is unavailable: {error}")
 
 
 def wait_until(check: Callable[[], T], what: str, limit_s: float = PATIENCE_S) -> T:
@@ -63,7 +63,7 @@ def wait_until(check: Callable[[], T], what: str, limit_s: float = PATIENCE_S) -
         found = check()
         if found:
             return found
-        assert time.monotonic() < ends, f"not within {limit_s:g} s: {what}"
+        assert time.monotonic() < ends, f"timed out after {limit_s:g} s waiting for: {what}"
         time.sleep(0.005)
 
 
@@ -108,7 +108,7 @@ def read_all(sock: socket.socket) -> bytes:
 
 
 class Process:
-    """The process of the proxy plane, and the port to it, with blocking calls."""
+    """The proxy process and its client, with blocking calls."""
 
     def __init__(self, folder: Path, descriptors: int = 0, library: CDLL | None = None) -> None:
         self.path = str(folder / "proxy.sock")
@@ -141,11 +141,11 @@ class Process:
         return self._runner.run(self.plane.trace(flow))
 
     def set_local(self, *addresses: str) -> None:
-        """Say where the virtual addresses of VRRP are, of which ``VIRTUAL`` is one."""
+        """Set the VIPs that are on this node; ``VIRTUAL`` is always managed by VRRP."""
         self._runner.run(self.plane.set_local(frozenset(addresses), frozenset((*addresses, VIRTUAL))))
 
     def running(self) -> bool:
-        """Whether the process is still there."""
+        """Whether the process is still running."""
         return os.waitpid(self.pid, os.WNOHANG) == (0, 0)
 
     def descriptors(self) -> list[str]:
@@ -171,10 +171,10 @@ class Process:
         with contextlib.suppress(ChildProcessError):
             os.waitpid(self.pid, 0)
 
-    # -- what most tests need ----------------------------------------------------------------------------------
+    # -- common test helpers -----------------------------------------------------------------------------------
 
     def serve(self, *servers: ServerEntry, protocol: Protocol = Protocol.TCP, scheduler: str = "rr") -> ServiceKey:
-        """Make a service on a free port, with ``servers`` added in this order."""
+        """Create a service on a free port, with ``servers`` added in this order."""
         kind = socket.SOCK_STREAM if protocol is Protocol.TCP else socket.SOCK_DGRAM
         key = ServiceKey(protocol, Endpoint(VIRTUAL, free_port(VIRTUAL, kind)))
         added = [AddServer(key, server) for server in servers]
@@ -183,7 +183,7 @@ class Process:
         return key
 
     def wait_idle(self, key: ServiceKey) -> ServiceState:
-        """Wait until no connection is open; return the service then."""
+        """Wait until no connection is open; return the state of the service."""
 
         def idle() -> ServiceState | None:
             state = self.service(key)
@@ -193,7 +193,7 @@ class Process:
 
 
 def _run_worker(commands: socket.socket, alive: socket.socket, descriptors: int, library: CDLL | None) -> None:
-    """Run the plane in the child, which keeps no descriptor of the test but two sockets; never returns."""
+    """Run the proxy in the child, keeping only two sockets of the test's descriptors; never returns."""
     status = 1
     try:
         commands, alive = (socket.socket(fileno=os.dup2(s.detach(), n)) for s, n in ((commands, 240), (alive, 241)))
@@ -219,7 +219,7 @@ def _run_worker(commands: socket.socket, alive: socket.socket, descriptors: int,
 
 @contextlib.contextmanager
 def proxy_process(descriptors: int = 0, relay: str = "compiled") -> Iterator[Process]:
-    """A proxy plane for the time of a test, whose relay is one of ``RELAYS``."""
+    """Run a proxy process for one test; ``relay`` is one of ``RELAYS``."""
     with tempfile.TemporaryDirectory(prefix="relevo-") as folder:
         process = Process(Path(folder), descriptors, library_of(relay))
         try:
@@ -229,7 +229,7 @@ def proxy_process(descriptors: int = 0, relay: str = "compiled") -> Iterator[Pro
 
 
 def echo(name: str) -> Callable[[socket.socket], None]:
-    """Send the name, echo everything, end when the client ends."""
+    """Send the name, then echo everything until the client closes."""
 
     def handle(sock: socket.socket) -> None:
         sock.sendall(name.encode() + b"\n")
@@ -240,7 +240,7 @@ def echo(name: str) -> Callable[[socket.socket], None]:
 
 
 class Backend:
-    """A TCP server that hands every connection to ``handle`` in a thread of its own."""
+    """A TCP server that passes each connection to ``handle`` in its own thread."""
 
     def __init__(self, handle: Callable[[socket.socket], None], address: str = SERVERS + "1", port: int = 0) -> None:
         self._handle = handle

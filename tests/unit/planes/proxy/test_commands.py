@@ -1,4 +1,4 @@
-"""The command socket: no input there stops the plane."""
+"""The proxy's control socket, including invalid input, which must never stop the process."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ LENGTH = struct.Struct("!I")
 
 
 @pytest.fixture
-def mortal() -> Iterator[Process]:
-    """A plane's process that a test may find dead."""
+def proxy() -> Iterator[Process]:
+    """A proxy process without the final check that it is still running."""
     with proxy_process() as process:
         yield process
 
@@ -43,7 +43,7 @@ def call(plane: Process) -> socket.socket:
 
 
 def still_works(plane: Process, key: ServiceKey) -> None:
-    assert plane.running(), "the plane's process has died"
+    assert plane.running(), "the proxy process has died"
     assert plane.service(key).listening == ""
     with dial(key) as client:
         assert read_line(client) == b"A\n"
@@ -68,7 +68,7 @@ def read_reply(sock: socket.socket) -> Reply:
         LENGTH.pack(len(encode({"type": "Apply", "operations": 7}))) + encode({"type": "Apply", "operations": 7}),
         LENGTH.pack(len(encode([1, 2, 3]))) + encode([1, 2, 3]),
     ],
-    ids=["http", "empty", "no MessagePack", "too long", "4 GiB", "cut", "broken", "unknown", "wrong type", "no map"],
+    ids=["http", "empty", "no MessagePack", "too long", "4 GiB", "truncated", "broken", "unknown", "wrong type", "no map"],
 )
 def test_a_connection_with_an_invalid_request_is_closed(plane: Process, backend: Make, data: bytes) -> None:
     key = plane.serve(backend(echo("A")).entry)
@@ -78,11 +78,11 @@ def test_a_connection_with_an_invalid_request_is_closed(plane: Process, backend:
             try:
                 assert read_all(sock) == b""
             except ConnectionResetError:
-                pass  # it did not even read everything
+                pass  # closed before it had read everything
     still_works(plane, key)
 
 
-def test_random_bytes_do_not_stop_the_plane(plane: Process, backend: Make) -> None:
+def test_random_bytes_do_not_stop_the_proxy(plane: Process, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
     chance = random.Random(3)
     for _ in range(100):
@@ -90,7 +90,7 @@ def test_random_bytes_do_not_stop_the_plane(plane: Process, backend: Make) -> No
             body = chance.randbytes(chance.randint(0, 300))
             if chance.random() < 0.5:
                 body = LENGTH.pack(len(body)) + body
-            if chance.random() < 0.5:  # a true request with a few bytes changed
+            if chance.random() < 0.5:  # a valid request with a few bytes changed
                 request = bytearray(pack(Apply((AddService(ServiceEntry(key=key)),))))
                 for _ in range(chance.randint(1, 4)):
                     request[chance.randrange(4, len(request))] = chance.randrange(256)
@@ -104,26 +104,26 @@ def test_random_bytes_do_not_stop_the_plane(plane: Process, backend: Make) -> No
     still_works(plane, key)
 
 
-def test_a_deeply_nested_frame_does_not_stop_the_plane(mortal: Process, backend: Make) -> None:
-    key = mortal.serve(backend(echo("A")).entry)
-    with call(mortal) as sock:
+def test_deeply_nested_frame_does_not_stop_the_proxy(proxy: Process, backend: Make) -> None:
+    key = proxy.serve(backend(echo("A")).entry)
+    with call(proxy) as sock:
         sock.sendall(LENGTH.pack(len(DEEP)) + DEEP)
         assert read_all(sock) == b""
-    still_works(mortal, key)
+    still_works(proxy, key)
 
 
-def test_a_port_above_65535_does_not_stop_the_plane(mortal: Process, backend: Make) -> None:
-    key = mortal.serve(backend(echo("A")).entry)
+def test_port_above_65535_does_not_stop_the_proxy(proxy: Process, backend: Make) -> None:
+    key = proxy.serve(backend(echo("A")).entry)
     impossible = ServiceKey(Protocol.TCP, Endpoint("127.0.40.1", 70_000))
     server = ServerEntry(endpoint=Endpoint("127.0.41.1", 1))
-    with call(mortal) as sock:
+    with call(proxy) as sock:
         sock.sendall(pack(Apply((AddService(ServiceEntry(key=impossible)), AddServer(impossible, server)))))
         sock.recv(1)
-    still_works(mortal, key)
-    still_works(mortal, mortal.serve(backend(echo("A")).entry))
+    still_works(proxy, key)
+    still_works(proxy, proxy.serve(backend(echo("A")).entry))
 
 
-def test_requests_may_arrive_byte_by_byte_and_many_at_once(plane: Process, backend: Make) -> None:
+def test_requests_may_be_fragmented_or_pipelined(plane: Process, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
     with call(plane) as sock:
         for byte in pack(Observe()):
@@ -141,12 +141,12 @@ def test_a_reply_longer_than_the_socket_buffer_arrives_whole(plane: Process) -> 
     assert plane.apply(*(AddServer(key, server) for server in servers[:3000])) == []
     with call(plane) as sock:
         sock.sendall(pack(Observe()) * 20)
-        wait_until(plane.observe, "others are answered meanwhile")
+        wait_until(plane.observe, "a reply on another connection")
         for _ in range(20):
             assert len(read_reply(sock).services[0].servers) == 3000
 
 
-def test_a_balancer_that_disconnects_changes_nothing(plane: Process, backend: Make) -> None:
+def test_balancer_disconnect_leaves_connections_and_no_descriptors(plane: Process, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
     with dial(key) as client:
         read_line(client)
@@ -156,11 +156,11 @@ def test_a_balancer_that_disconnects_changes_nothing(plane: Process, backend: Ma
                 sock.sendall(pack(Observe())[:3])
         client.sendall(b"x")
         assert client.recv(1) == b"x"
-        wait_until(lambda: sorted(plane.descriptors()) == before, "their descriptors are gone")
+        wait_until(lambda: sorted(plane.descriptors()) == before, "their descriptors to be closed")
     still_works(plane, key)
 
 
-def test_time_outs_reach_a_process_that_was_started_after_they_were_set(plane: Process, backend: Make) -> None:
+def test_timeouts_are_resent_on_reconnect(plane: Process, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
     with dial(key) as client:
         read_line(client)
@@ -172,19 +172,19 @@ def test_time_outs_reach_a_process_that_was_started_after_they_were_set(plane: P
         assert 0 < plane.connections()[0].expires_s <= 40
 
 
-def test_the_end_of_the_supervisor_ends_the_plane(plane: Process, backend: Make) -> None:
+def test_proxy_exits_with_the_supervisor(plane: Process, backend: Make) -> None:
     with proxy_process() as other:
         key = other.serve(backend(echo("A")).entry)
         with dial(key) as client:
             read_line(client)
             other._alive.close()
-            wait_until(lambda: not Path(f"/proc/{other.pid}").exists() or not other.running(), "the process has ended")
+            wait_until(lambda: not Path(f"/proc/{other.pid}").exists() or not other.running(), "the process to exit")
             with pytest.raises(ConnectionResetError):
                 read_all(client)
 
 
-def test_a_missing_plane_is_a_plane_error(tmp_path: Path) -> None:
-    with pytest.raises(PlaneError, match="the proxy plane does not answer"):
+def test_missing_socket_raises_plane_error(tmp_path: Path) -> None:
+    with pytest.raises(PlaneError, match="no response from the proxy data plane"):
         asyncio.run(ProxyPlane(str(tmp_path / "missing")).observe())
 
 
@@ -200,9 +200,9 @@ async def answer_with(data: bytes, path: Path) -> asyncio.Server:
 @pytest.mark.parametrize(
     "data",
     [b"", b"\0", LENGTH.pack(10), LENGTH.pack(MAX_BODY + 1), LENGTH.pack(1) + b"\xc1", LENGTH.pack(2) + b"\x81\xa8"],
-    ids=["nothing", "half a length", "no body", "too long", "garbage", "cut"],
+    ids=["nothing", "half a length", "no body", "too long", "garbage", "truncated"],
 )
-def test_an_invalid_reply_is_a_plane_error_and_the_next_call_connects_again(tmp_path: Path, data: bytes) -> None:
+def test_invalid_reply_raises_plane_error_and_next_call_reconnects(tmp_path: Path, data: bytes) -> None:
     async def check() -> None:
         path = tmp_path / "socket"
         plane = ProxyPlane(str(path))
@@ -219,7 +219,7 @@ def test_an_invalid_reply_is_a_plane_error_and_the_next_call_connects_again(tmp_
     asyncio.run(check())
 
 
-def test_a_plane_that_does_not_answer_is_a_plane_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_timeout_raises_plane_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from relevo.planes.proxy import client
 
     monkeypatch.setattr(client, "TIMEOUT_S", 0.05)
@@ -228,7 +228,7 @@ def test_a_plane_that_does_not_answer_is_a_plane_error(tmp_path: Path, monkeypat
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(str(tmp_path / "socket"))
             listener.listen()
-            with pytest.raises(PlaneError, match="the proxy plane does not answer: no answer in time"):
+            with pytest.raises(PlaneError, match="no response from the proxy data plane: timed out"):
                 await ProxyPlane(str(tmp_path / "socket")).observe()
 
     asyncio.run(check())
@@ -266,7 +266,7 @@ CROWD = 30
 
 
 def crowd(key: ServiceKey) -> list[socket.socket]:
-    """Many clients, without those whose refusal came before their connect returned."""
+    """Connect many clients, omitting those that were reset before connect() returned."""
     clients = []
     for _ in range(CROWD):
         with contextlib.suppress(ConnectionResetError):
@@ -274,9 +274,9 @@ def crowd(key: ServiceKey) -> list[socket.socket]:
     return clients
 
 
-def test_running_out_of_descriptors_refuses_clients_and_ends_nothing(backend: Make, relay: str) -> None:
+def test_descriptor_exhaustion_rejects_clients_and_keeps_connections(backend: Make, relay: str) -> None:
     server = backend(echo("A")).entry
-    for descriptors in (30, 31):  # whether the client's or the server's socket is the one too many
+    for descriptors in (30, 31):  # exhaustion at the client's socket, or at the server's
         with proxy_process(descriptors, relay) as plane:
             key = plane.serve(server)
             clients = crowd(key)
@@ -284,28 +284,28 @@ def test_running_out_of_descriptors_refuses_clients_and_ends_nothing(backend: Ma
             assert read_line(first) == b"A\n"
             first.sendall(b"x")
             assert first.recv(1) == b"x"
-            wait_until(lambda: not plane.running() or plane.service(key).refused, "a refusal")  # noqa: B023
-            assert plane.running(), f"the plane's process has died with {descriptors} descriptors"
+            wait_until(lambda: not plane.running() or plane.service(key).refused, "a rejected client")  # noqa: B023
+            assert plane.running(), f"the proxy process has died with {descriptors} descriptors"
             for client in clients:
                 client.close()
             plane.wait_idle(key)
             still_works(plane, key)
 
 
-def test_a_client_for_whom_no_descriptor_is_left_is_not_counted_over_and_over(backend: Make, relay: str) -> None:
+def test_client_without_descriptor_is_not_counted_repeatedly(backend: Make, relay: str) -> None:
     server = backend(echo("A")).entry
     with proxy_process(30, relay) as plane:
         key = plane.serve(server)
         clients = crowd(key)
-        wait_until(lambda: not plane.running() or plane.service(key).refused, "a refusal")
-        assert plane.running(), "the plane's process has died"
+        wait_until(lambda: not plane.running() or plane.service(key).refused, "a rejected client")
+        assert plane.running(), "the proxy process has died"
         time.sleep(0.3)
         assert sum(plane.service(key).refused.values()) <= CROWD
         for client in clients:
             client.close()
 
 
-def test_clients_of_a_full_proxy_wait_until_there_is_room(backend: Make, relay: str) -> None:
+def test_clients_are_queued_while_the_proxy_is_full(backend: Make, relay: str) -> None:
     room = 20
     with proxy_process(SPARE_DESCRIPTORS + 2 * room, relay) as plane:
         key = plane.serve(backend(echo("A")).entry)

@@ -1,4 +1,4 @@
-"""The proxy's process serves connections while its table changes: that must not take longer for each of many services."""
+"""Table changes block the proxy's forwarding, so they must take constant time per service or server."""
 
 import pytest
 
@@ -12,7 +12,7 @@ SERVER = ServerEntry(endpoint=Endpoint("127.0.0.1", 9))
 
 
 @pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
-def test_a_server_leaves_each_of_many_services(protocol):
+def test_removing_servers_from_many_services_scales_linearly(protocol):
     engines = []
 
     def leaving(count):
@@ -30,7 +30,7 @@ def test_a_server_leaves_each_of_many_services(protocol):
             engine.close()
 
 
-def test_many_servers_come_into_one_service():
+def test_adding_servers_to_one_service_scales_linearly():
     key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
 
     def coming(count):

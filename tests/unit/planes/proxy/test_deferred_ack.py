@@ -1,4 +1,4 @@
-"""The compiled relay sends the last ACK of a handshake with the client's first bytes, to servers that can wait for it."""
+"""The native relay sends the final handshake ACK with the client's first bytes, if the server tolerates the delay."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.conftest import program, shell
 from tests.unit.planes.proxy.rig import SERVERS
 from tests.unit.planes.proxy.test_engine import Bench
 
-UNACKED, SEGMENTS_IN = 24, 140  # places in struct tcp_info
+UNACKED, SEGMENTS_IN = 24, 140  # offsets in struct tcp_info
 
 
 def info(sock: socket.socket, place: int) -> int:
@@ -24,7 +24,7 @@ def info(sock: socket.socket, place: int) -> int:
 
 
 class Line(Bench):
-    """An engine with one server, which the test plays."""
+    """An engine with one server, whose role the test takes."""
 
     def __init__(self, stack: contextlib.ExitStack) -> None:
         super().__init__("compiled")
@@ -43,10 +43,10 @@ class Line(Bench):
         return client, server
 
     def ask(self) -> int:
-        """Ask and answer on a new connection; return the segments that the server has got for it."""
+        """Exchange a request and a response on a new connection; return how many segments the server received."""
         client, server = self.connect(b"?")
         segments = info(server, SEGMENTS_IN)
-        self.clock.now += 1  # a slow answer alone is no sign of waiting
+        self.clock.now += 1  # a slow response alone does not mean that the server waited for the ACK
         server.sendall(b"!")
         assert self.read(client, 9) == b"!"
         self.service()
@@ -59,13 +59,13 @@ def line(lone_host: None) -> Iterator[Line]:
         yield Line(stack)
 
 
-def test_a_server_that_has_only_answered_gets_a_packet_less(line: Line) -> None:
+def test_deferred_ack_saves_a_packet_if_client_sends_first(line: Line) -> None:
     first = line.ask()
     assert [line.ask(), line.ask()] == [first - 1] * 2
 
 
 @pytest.mark.parametrize("has_answered", [False, True])
-def test_a_server_that_has_spoken_first_never_waits_again(line: Line, has_answered: bool) -> None:
+def test_ack_is_not_deferred_after_server_has_sent_first(line: Line, has_answered: bool) -> None:
     if has_answered:
         line.ask()
     client, server = line.connect()
@@ -77,7 +77,7 @@ def test_a_server_that_has_spoken_first_never_waits_again(line: Line, has_answer
         assert select.select([line.listener], [], [], 0)[0]
 
 
-def test_a_server_whose_window_opens_with_the_ack_never_waits_again(line: Line) -> None:
+def test_ack_is_not_deferred_after_server_kept_window_closed(line: Line) -> None:
     usual = line.ask()
     rule = "tcp sport 7 tcp flags syn,ack / syn,ack tcp window set 0"
     shell(f"{program('nft')} table ip t {{ chain c {{ type filter hook output priority 0; {rule}; }}; }}")
@@ -86,9 +86,9 @@ def test_a_server_whose_window_opens_with_the_ack_never_waits_again(line: Line) 
     assert line.ask() == usual
 
 
-def test_the_first_part_of_an_answer_is_acknowledged_at_once(line: Line) -> None:
+def test_first_part_of_response_is_acknowledged_immediately(line: Line) -> None:
     line.ask()
     client, server = line.connect(b"?")
     server.sendall(b"head")
     assert line.read(client, 9) == b"head"
-    assert info(server, UNACKED) == 0, "by Nagle's algorithm the body would wait"
+    assert info(server, UNACKED) == 0, "Nagle's algorithm would delay the body"

@@ -1,4 +1,4 @@
-"""The engine's timers, on a clock of the test: servers that never answer, idle connections, idle sessions."""
+"""The engine's timers, on a fake clock: unresponsive servers, idle connections and idle sessions."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ Make = Callable[..., Backend]
 
 
 class Clock:
-    """Time that only the test advances."""
+    """A clock that only the test advances."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -67,7 +67,7 @@ class Bench:
         ends = time.monotonic() + (0.05 if until is None else 5.0)
         while until is None or not until():
             if time.monotonic() > ends:
-                assert until is None, "not in time"
+                assert until is None, "timed out"
                 return
             self.engine.turn(0.005)
 
@@ -96,7 +96,7 @@ def bench(relay: str) -> Iterator[Bench]:
 
 @pytest.fixture
 def silent() -> Iterator[Callable[[], ServerEntry]]:
-    """Makes servers that never answer a SYN: their queue of connections is full."""
+    """A factory for servers that never answer a SYN, because their accept queue is full."""
     with contextlib.ExitStack() as stack:
 
         def make() -> ServerEntry:
@@ -116,9 +116,7 @@ def counts(state: ServiceState) -> list[tuple[int, int]]:
     return [(s.active, s.inactive) for s in state.servers]
 
 
-def test_after_the_connect_time_out_the_next_server_is_tried(
-    bench: Bench, backend: Make, silent: Callable[[], ServerEntry]
-) -> None:
+def test_next_server_is_tried_after_connect_timeout(bench: Bench, backend: Make, silent: Callable[[], ServerEntry]) -> None:
     key = bench.serve(backend(echo("A")).entry, silent())
     with bench.dial(key) as client:
         assert bench.states() == ["SYN_SENT"]
@@ -128,7 +126,7 @@ def test_after_the_connect_time_out_the_next_server_is_tried(
         assert counts(bench.service()) == [(1, 0), (0, 0)]
 
 
-def test_a_client_whose_servers_never_answer_is_reset(bench: Bench, silent: Callable[[], ServerEntry]) -> None:
+def test_client_is_reset_when_all_servers_time_out(bench: Bench, silent: Callable[[], ServerEntry]) -> None:
     key = bench.serve(silent(), silent())
     with bench.dial(key) as client:
         for _ in range(2):
@@ -141,11 +139,11 @@ def test_a_client_whose_servers_never_answer_is_reset(bench: Bench, silent: Call
     assert counts(state) == [(0, 0), (0, 0)]
 
 
-def test_every_attempt_has_the_whole_connect_time_out(bench: Bench, silent: Callable[[], ServerEntry]) -> None:
+def test_each_attempt_gets_the_full_connect_timeout(bench: Bench, silent: Callable[[], ServerEntry]) -> None:
     late = silent()
     key = bench.serve(silent(), late, refusing())
     with socket.create_connection((key.endpoint.address, key.endpoint.port), 5.0, (CLIENT, 0)):
-        bench.engine.turn(0.05)  # accepts, and asks the server that refuses
+        bench.engine.turn(0.05)  # accepts, and connects to the server that refuses
         bench.clock.now += CONNECT_TIMEOUT_S - 1  # the refusal is late
         bench.turn()
         assert [(c.server, c.state) for c in bench.engine.connections()] == [(late.endpoint, "SYN_SENT")]
@@ -154,9 +152,7 @@ def test_every_attempt_has_the_whole_connect_time_out(bench: Bench, silent: Call
         assert [(c.server, c.state) for c in bench.engine.connections()] == [(late.endpoint, "SYN_SENT")]
 
 
-def test_deadlines_of_two_attempts_that_pass_together_fail_the_client_once(
-    bench: Bench, silent: Callable[[], ServerEntry]
-) -> None:
+def test_two_expired_deadlines_fail_only_one_attempt(bench: Bench, silent: Callable[[], ServerEntry]) -> None:
     key = bench.serve(silent(), silent(), refusing())
     with bench.dial(key):
         assert counts(bench.service()) == [(0, 0), (1, 0), (0, 0)]
@@ -165,7 +161,7 @@ def test_deadlines_of_two_attempts_that_pass_together_fail_the_client_once(
         assert counts(bench.service()) == [(1, 0), (0, 0), (0, 0)]
 
 
-def test_the_next_pick_knows_of_a_half_close_though_nobody_has_looked(bench: Bench, backend: Make) -> None:
+def test_scheduler_sees_half_close_without_an_observe(bench: Bench, backend: Make) -> None:
     def leave(sock: socket.socket) -> None:
         sock.shutdown(socket.SHUT_WR)
         read_all(sock)
@@ -176,7 +172,7 @@ def test_the_next_pick_knows_of_a_half_close_though_nobody_has_looked(bench: Ben
         assert [bench.read(client, 9) for client in clients] == [b"A\n", b"", b""]
 
 
-def test_an_idle_connection_is_reset_and_a_busy_one_is_not(bench: Bench, backend: Make) -> None:
+def test_idle_connection_is_reset_and_busy_one_is_kept(bench: Bench, backend: Make) -> None:
     key = bench.serve(backend(echo("A")).entry)
     with bench.dial(key) as idle, bench.dial(key) as busy:
         for client in (idle, busy):
@@ -217,11 +213,11 @@ def test_keepalive_probes_of_either_end_keep_a_connection_alive(bench: Bench, ba
         assert [connection.expires_s for connection in bench.engine.connections()] == [IDLE.tcp_s] * 2
 
 
-def test_time_outs_can_be_set_while_connections_are_open(bench: Bench, backend: Make) -> None:
+def test_timeouts_apply_to_open_connections(bench: Bench, backend: Make) -> None:
     over = threading.Event()
 
     def outlive(sock: socket.socket) -> None:
-        """Read to the end, and keep the connection."""
+        """Read until EOF, and keep the connection open."""
         read_all(sock)
         over.wait()
 
@@ -229,7 +225,7 @@ def test_time_outs_can_be_set_while_connections_are_open(bench: Bench, backend: 
     with bench.dial(key) as client, bench.dial(key) as half_closed:
         half_closed.shutdown(socket.SHUT_WR)
         bench.turn(lambda: "FIN_WAIT" in bench.states())
-        bench.turn()  # the server's kernel acknowledges the end, which is an event too
+        bench.turn()  # the server's kernel acknowledges the FIN, which is also an event
         bench.engine.set_timeouts(PlaneTimeouts(60, 20, 30))
         assert sorted(connection.expires_s for connection in bench.engine.connections()) == [20.0, 60.0]
         for states in (["ESTABLISHED"], []):
@@ -240,11 +236,11 @@ def test_time_outs_can_be_set_while_connections_are_open(bench: Bench, backend: 
     over.set()
 
 
-def test_connections_of_an_address_that_has_gone_to_another_node_do_not_wait_for_it_long(bench: Bench, backend: Make) -> None:
+def test_idle_connections_expire_early_after_vip_moves_away(bench: Bench, backend: Make) -> None:
     key = bench.serve(backend(echo("A")).entry)
     with bench.dial(key) as client:
         assert bench.read(client, 10) == b"A\n"
-        for local in (frozenset({VIRTUAL}), frozenset[str](), frozenset({VIRTUAL})):  # away and back in time
+        for local in (frozenset({VIRTUAL}), frozenset[str](), frozenset({VIRTUAL})):  # the VIP leaves and returns in time
             bench.engine.set_local(local, frozenset({VIRTUAL}) - local)
             bench.clock.now += AWAY_TCP_S - 10
             bench.turn()
@@ -258,23 +254,23 @@ def test_connections_of_an_address_that_has_gone_to_another_node_do_not_wait_for
     assert counts(bench.service()) == [(0, 0)]
 
 
-def test_an_address_that_vrrp_no_longer_moves_has_not_gone(bench: Bench, backend: Make) -> None:
+def test_address_removed_from_vrrp_is_not_treated_as_moved(bench: Bench, backend: Make) -> None:
     key = bench.serve(backend(echo("A")).entry)
     with bench.dial(key) as client:
         assert bench.read(client, 10) == b"A\n"
         bench.engine.set_local(frozenset({VIRTUAL}), frozenset())
-        bench.engine.set_local(frozenset(), frozenset({VIRTUAL}))  # the director has reloaded before the balancer
+        bench.engine.set_local(frozenset(), frozenset({VIRTUAL}))  # the VRRP process has reloaded before the balancer
         bench.engine.set_local(frozenset(), frozenset())
         bench.clock.now += AWAY_TCP_S + 1
         bench.turn()
         assert bench.states() == ["ESTABLISHED"]
 
 
-def test_connections_of_an_address_that_has_gone_go_on_while_they_are_used(bench: Bench, backend: Make) -> None:
+def test_active_connections_stay_open_after_vip_moves_away(bench: Bench, backend: Make) -> None:
     key = bench.serve(backend(echo("A")).entry)
     with bench.dial(key) as client:
         assert bench.read(client, 10) == b"A\n"
-        for local in ({VIRTUAL, "192.0.2.1"}, {"192.0.2.1"}, set[str]()):  # another address goes later
+        for local in ({VIRTUAL, "192.0.2.1"}, {"192.0.2.1"}, set[str]()):  # a second VIP leaves later
             bench.engine.set_local(frozenset(local), frozenset({VIRTUAL, "192.0.2.1"} - local))
             bench.clock.now += AWAY_TCP_S - 10
             bench.turn()
@@ -287,7 +283,7 @@ def test_connections_of_an_address_that_has_gone_go_on_while_they_are_used(bench
             client.recv(1)
 
 
-def test_an_idle_datagram_session_expires_and_the_client_is_scheduled_again(bench: Bench) -> None:
+def test_idle_udp_session_expires_and_client_is_rescheduled(bench: Bench) -> None:
     servers = [DatagramBackend("A"), DatagramBackend("B", SERVERS + "2")]
     key = bench.serve(*(server.entry for server in servers), protocol=Protocol.UDP)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
@@ -305,9 +301,7 @@ def test_an_idle_datagram_session_expires_and_the_client_is_scheduled_again(benc
         server.close()
 
 
-def test_a_service_deleted_while_its_client_is_being_connected_resets_the_client(
-    bench: Bench, silent: Callable[[], ServerEntry]
-) -> None:
+def test_deleting_service_during_connect_resets_the_client(bench: Bench, silent: Callable[[], ServerEntry]) -> None:
     key = bench.serve(silent())
     with bench.dial(key) as client:
         assert bench.engine.apply([DeleteService(key)]) == []
@@ -319,9 +313,7 @@ def test_a_service_deleted_while_its_client_is_being_connected_resets_the_client
     assert bench.engine.observe() == []
 
 
-def test_a_client_that_resets_while_its_server_is_being_connected_is_dropped_with_the_attempt(
-    bench: Bench, silent: Callable[[], ServerEntry]
-) -> None:
+def test_client_reset_during_connect_is_cleaned_up_at_timeout(bench: Bench, silent: Callable[[], ServerEntry]) -> None:
     key = bench.serve(silent())
     client = bench.dial(key)
     client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
@@ -334,7 +326,7 @@ def test_a_client_that_resets_while_its_server_is_being_connected_is_dropped_wit
 
 @pytest.mark.usefixtures("lone_host")
 @pytest.mark.parametrize("address", ["::1", "fd00:1:2:3:4:5:6:7"])
-def test_a_client_of_ipv6_is_known_by_its_whole_address(bench: Bench, backend: Make, address: str) -> None:
+def test_ipv6_client_is_listed_with_its_full_address(bench: Bench, backend: Make, address: str) -> None:
     shell(f"{program('ip')} address replace {address} dev lo nodad")
     key = ServiceKey(Protocol.TCP, Endpoint(address, 80))
     assert bench.engine.apply([AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)]) == []

@@ -1,4 +1,4 @@
-"""When the plane listens, and what it reports when it does not."""
+"""When the proxy listens, and what it reports when it does not."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.unit.planes.proxy.rig import VIRTUAL, Backend, Process, dial, echo, f
 Make = Callable[..., Backend]
 
 
-def test_a_port_in_use_is_reported_and_bound_as_soon_as_it_is_free(plane: Process, backend: Make) -> None:
+def test_port_in_use_is_reported_and_bound_once_free(plane: Process, backend: Make) -> None:
     occupant = backend(echo("occupant"), VIRTUAL)
     key = ServiceKey(Protocol.TCP, occupant.endpoint)
     server = backend(echo("A")).entry
@@ -24,12 +24,12 @@ def test_a_port_in_use_is_reported_and_bound_as_soon_as_it_is_free(plane: Proces
     with dial(key) as client:
         assert read_line(client) == b"occupant\n"
     occupant.close()
-    wait_until(lambda: plane.service(key).listening == "", "the plane has the port")
+    wait_until(lambda: plane.service(key).listening == "", "the proxy to bind the port")
     with dial(key) as client:
         assert read_line(client) == b"A\n"
 
 
-def test_a_port_in_use_does_not_keep_other_services_from_theirs(plane: Process, backend: Make) -> None:
+def test_port_in_use_does_not_affect_other_services(plane: Process, backend: Make) -> None:
     occupant = backend(echo("occupant"), VIRTUAL)
     taken = ServiceKey(Protocol.TCP, occupant.endpoint)
     free = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, free_port(VIRTUAL)))
@@ -43,22 +43,22 @@ def test_a_port_in_use_does_not_keep_other_services_from_theirs(plane: Process, 
     assert [state.service.key for state in plane.observe()] == [free]
 
 
-def test_a_datagram_port_in_use_is_reported_too(plane: Process, backend: Make) -> None:
+def test_udp_port_in_use_is_reported(plane: Process, backend: Make) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as occupant:
         occupant.bind((VIRTUAL, 0))
         key = ServiceKey(Protocol.UDP, Endpoint(*occupant.getsockname()))
         assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
         assert plane.service(key).listening.endswith("Address already in use")
-    wait_until(lambda: plane.service(key).listening == "", "the plane has the port")
+    wait_until(lambda: plane.service(key).listening == "", "the proxy to bind the port")
 
 
-def test_an_address_that_this_machine_does_not_have_yet_can_be_listened_on(plane: Process, backend: Make) -> None:
+def test_non_local_address_can_be_bound(plane: Process, backend: Make) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.240", 8080))
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
     assert plane.service(key).listening == ""
 
 
-def test_once_addresses_are_set_a_loopback_service_listens_only_while_its_own_is_local(plane: Process, backend: Make) -> None:
+def test_loopback_service_listens_only_while_its_vip_is_local(plane: Process, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
     held = dial(key)
     assert read_line(held) == b"A\n"
@@ -71,7 +71,7 @@ def test_once_addresses_are_set_a_loopback_service_listens_only_while_its_own_is
             with pytest.raises(ConnectionRefusedError):
                 dial(key)
     held.sendall(b"x")
-    assert held.recv(1) == b"x"  # losing the address ends no connection
+    assert held.recv(1) == b"x"  # losing the VIP does not close connections
     held.close()
 
 
@@ -85,7 +85,7 @@ def test_a_loopback_service_added_while_its_address_is_not_local_does_not_listen
         assert read_line(client) == b"A\n"
 
 
-def test_a_loopback_address_that_vrrp_does_not_move_is_always_listened_on(plane: Process, backend: Make) -> None:
+def test_loopback_address_outside_vrrp_is_always_bound(plane: Process, backend: Make) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint("127.0.40.2", free_port("127.0.40.2", socket.SOCK_STREAM)))
     plane.set_local("192.0.2.1")
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
@@ -93,7 +93,7 @@ def test_a_loopback_address_that_vrrp_does_not_move_is_always_listened_on(plane:
         assert read_line(client) == b"A\n"
 
 
-def test_an_address_outside_loopback_is_listened_on_wherever_it_is(plane: Process, backend: Make) -> None:
+def test_non_loopback_vip_is_bound_even_when_not_local(plane: Process, backend: Make) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.241", 8080))
     plane.set_local()
     assert plane.apply(AddService(ServiceEntry(key=key)), AddServer(key, backend(echo("A")).entry)) == []
@@ -103,7 +103,7 @@ def test_an_address_outside_loopback_is_listened_on_wherever_it_is(plane: Proces
         rival.listen()
 
 
-def test_without_a_server_the_reason_is_named(plane: Process, backend: Make) -> None:
+def test_service_without_servers_reports_no_server(plane: Process, backend: Make) -> None:
     key = plane.serve()
     assert plane.service(key).listening == "no server"
     server = backend(echo("A")).entry
@@ -113,7 +113,7 @@ def test_without_a_server_the_reason_is_named(plane: Process, backend: Make) -> 
     assert plane.service(key).listening == "no server"
 
 
-def test_a_service_deleted_and_added_in_one_go_takes_clients_again(plane: Process, backend: Make) -> None:
+def test_service_deleted_and_added_in_one_batch_accepts_clients(plane: Process, backend: Make) -> None:
     server = backend(echo("A")).entry
     key = plane.serve(server)
     again = (DeleteService(key), AddService(ServiceEntry(key=key, scheduler="lc")), AddServer(key, server))
@@ -123,7 +123,7 @@ def test_a_service_deleted_and_added_in_one_go_takes_clients_again(plane: Proces
     assert plane.service(key).traffic.connections == 1
 
 
-def test_idle_clients_are_probed() -> None:
+def test_accepted_sockets_have_tcp_keepalive() -> None:
     listener = bound_socket(ServiceKey(Protocol.TCP, Endpoint("127.0.0.1", 0)))
     listener.listen()
     listener.setblocking(True)

@@ -1,4 +1,4 @@
-"""The compiled relay as an object: who can have it, and what is said where it cannot be."""
+"""Loading the native relay: supported architectures, error messages and library dependencies."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from relevo.planes.proxy.objects import MACHINES, object_file
 from tests.unit.planes.proxy.rig import library_of
 
 
-def test_another_machine_relays_in_python(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsupported_architecture_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(platform, "machine", lambda: "riscv64")
-    with pytest.raises(OSError, match="there is none for riscv64"):
+    with pytest.raises(OSError, match="architecture riscv64 is not supported"):
         native_relay.load()
 
 
-def test_an_object_that_is_refused_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_missing_or_invalid_object_is_reported(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     def placed(machine: str) -> Path:
         return tmp_path / machine
 
     monkeypatch.setattr(native_relay, "object_file", placed)
     monkeypatch.setattr(platform, "machine", lambda: "x86_64")
-    with pytest.raises(OSError, match="it was not built"):
+    with pytest.raises(OSError, match="the library has not been built"):
         native_relay.load()
     placed("x86_64").write_bytes(b"\x7fELF and no more")
     with pytest.raises(OSError, match=str(placed("x86_64"))):
@@ -34,8 +34,8 @@ def test_an_object_that_is_refused_is_named(monkeypatch: pytest.MonkeyPatch, tmp
 
 
 @pytest.mark.parametrize("machine", MACHINES)
-def test_no_object_depends_on_a_library_or_on_the_release_of_one(machine: str) -> None:
-    library_of("compiled")  # skips where none was built
+def test_objects_have_no_library_or_symbol_version_dependencies(machine: str) -> None:
+    library_of("compiled")  # skips the test if it has not been built
     readelf = shutil.which("readelf")
     if readelf is None:
         pytest.skip("readelf is not installed")

@@ -1,4 +1,4 @@
-"""The PROXY protocol header, byte for byte, alone and on the wire."""
+"""The PROXY protocol header: its encoding, and its delivery to the server."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_the_server_reads_the_header_before_the_first_byte(plane: Process, backe
     received: list[bytes] = []
     server = backend(lambda sock: received.append(read_all(sock)))
     entry = msgspec.structs.replace(server.entry, proxy_protocol=version)
-    key = plane.serve(entry, refusing())  # and the header names the same client after a redispatch
+    key = plane.serve(entry, refusing())  # the header must name the same client after a redispatch
     with dial(key, "127.7.3.4") as client:
         port = client.getsockname()[1]
         client.sendall(b"GET / HTTP/1.0\r\n\r\n")

@@ -1,4 +1,4 @@
-"""A client whose server refuses is connected to another one."""
+"""Redispatch: a client whose server refuses the connection is connected to another server."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.unit.planes.proxy.rig import SERVERS, Backend, Process, dial, echo, r
 Make = Callable[..., Backend]
 
 
-def test_a_refused_connection_goes_to_another_server_with_nothing_lost(plane: Process, backend: Make) -> None:
+def test_refused_connection_is_redispatched_without_data_loss(plane: Process, backend: Make) -> None:
     received: list[bytes] = []
     key = plane.serve(backend(lambda sock: received.append(read_all(sock))).entry, refusing(), refusing(SERVERS + "8"))
     data = random.Random(1).randbytes(2_000_000)
@@ -37,14 +37,14 @@ def test_every_client_is_served_while_one_of_two_servers_refuses(plane: Process,
 
 
 @pytest.mark.parametrize("scheduler", ["rr", "wrr", "lc", "wlc"])
-def test_every_walking_scheduler_passes_on_from_a_server_that_refuses(plane: Process, backend: Make, scheduler: str) -> None:
+def test_redispatch_works_with_each_non_hashing_scheduler(plane: Process, backend: Make, scheduler: str) -> None:
     key = plane.serve(backend(echo("A")).entry, refusing(), scheduler=scheduler)
     for _ in range(4):
         with dial(key) as client:
             assert read_line(client) == b"A\n"
 
 
-def test_the_template_is_of_the_server_that_accepted_the_client(plane: Process, backend: Make) -> None:
+def test_template_points_to_the_server_that_accepted(plane: Process, backend: Make) -> None:
     dead = refusing()
     key = plane.serve(backend(echo("A")).entry, dead)
     assert plane.apply(EditService(ServiceEntry(key=key, scheduler="rr", persistence_timeout_s=60))) == []
@@ -73,14 +73,14 @@ def test_a_client_that_every_server_refused_is_counted_once(plane: Process) -> N
     assert plane.wait_idle(key).refused == {"connect_failed": 1}
 
 
-def test_a_client_that_was_passed_on_is_one_connection_of_the_service(plane: Process, backend: Make) -> None:
+def test_redispatched_client_counts_as_one_connection(plane: Process, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry, refusing())
     with dial(key) as client:
         assert read_line(client) == b"A\n"
     assert plane.wait_idle(key).traffic.connections == 1
 
 
-def test_more_servers_than_tries_may_refuse_and_the_client_is_reset(plane: Process, backend: Make) -> None:
+def test_client_is_reset_after_max_tries(plane: Process, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry, *(refusing(f"{SERVERS}{n}") for n in (5, 6, 7)))
     with pytest.raises(ConnectionResetError), dial(key) as client:
         client.recv(1)  # the three newest are tried first
@@ -88,7 +88,7 @@ def test_more_servers_than_tries_may_refuse_and_the_client_is_reset(plane: Proce
         assert read_line(client) == b"A\n"
 
 
-def test_a_storm_on_refusing_servers_leaves_no_descriptor_and_no_count_behind(plane: Process, backend: Make) -> None:
+def test_burst_on_refusing_servers_leaks_no_descriptors_or_counts(plane: Process, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry, refusing(), refusing(SERVERS + "8"))
     before = sorted(plane.descriptors())
 
@@ -101,13 +101,13 @@ def test_a_storm_on_refusing_servers_leaves_no_descriptor_and_no_count_behind(pl
         thread.start()
     for thread in threads:
         thread.join()
-    wait_until(lambda: plane.service(key).servers[0].traffic.connections == 300, "every client was served")
+    wait_until(lambda: plane.service(key).servers[0].traffic.connections == 300, "all clients to be served")
     state = plane.wait_idle(key)
     assert [(s.active, s.inactive) for s in state.servers] == [(0, 0)] * 3
     assert sorted(plane.descriptors()) == before
 
 
-def test_a_server_that_is_quiesced_while_it_refuses_is_not_picked_again(plane: Process, backend: Make) -> None:
+def test_quiesced_refusing_server_is_not_picked(plane: Process, backend: Make) -> None:
     dead = refusing()
     key = plane.serve(backend(echo("A")).entry, dead)
     quiesced = type(dead)(endpoint=dead.endpoint, weight=0)

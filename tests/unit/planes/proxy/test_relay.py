@@ -1,4 +1,4 @@
-"""One TCP connection through the proxy: all data arrives, and each end or reset is passed on as such."""
+"""One TCP connection through the proxy: all data arrives, and each FIN or RST is forwarded as such."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ Make = Callable[..., Backend]
 BULK = 32 << 20
 
 
-def test_a_client_that_has_finished_sending_still_gets_the_answer(plane: Process, backend: Make) -> None:
+def test_half_closed_client_still_receives_the_response(plane: Process, backend: Make) -> None:
     def count(sock: socket.socket) -> None:
-        received = read_all(sock)  # ends only if the client's end is passed on
+        received = read_all(sock)  # returns only if the client's FIN is forwarded
         sock.sendall(b"%d bytes" % len(received))
 
     key = plane.serve(backend(count).entry)
@@ -48,7 +48,7 @@ def test_a_client_that_has_finished_sending_still_gets_the_answer(plane: Process
     plane.wait_idle(key)
 
 
-def test_a_server_that_has_finished_sending_still_gets_what_the_client_sends(plane: Process, backend: Make) -> None:
+def test_half_closed_server_still_receives_client_data(plane: Process, backend: Make) -> None:
     received: list[bytes] = []
 
     def greet(sock: socket.socket) -> None:
@@ -62,12 +62,12 @@ def test_a_server_that_has_finished_sending_still_gets_what_the_client_sends(pla
         assert plane.service(key).servers[0].inactive == 1
         client.sendall(b"late " * 1000)
         client.shutdown(socket.SHUT_WR)
-        wait_until(lambda: received, "the server has everything")
+        wait_until(lambda: received, "the server to receive everything")
     assert received == [b"late " * 1000]
     plane.wait_idle(key)
 
 
-def test_an_end_behind_bulk_comes_after_the_last_byte(plane: Process, backend: Make) -> None:
+def test_fin_after_bulk_data_follows_the_last_byte(plane: Process, backend: Make) -> None:
     received: list[bytes] = []
     key = plane.serve(backend(lambda sock: received.append(read_all(sock))).entry)
     data = random.Random(4).randbytes(3_333_333)
@@ -78,13 +78,13 @@ def test_an_end_behind_bulk_comes_after_the_last_byte(plane: Process, backend: M
     assert received[0] == data
 
 
-def test_a_server_may_speak_first(plane: Process, backend: Make) -> None:
+def test_server_may_send_first(plane: Process, backend: Make) -> None:
     key = plane.serve(backend(echo("220 ready")).entry)
     with dial(key) as client:
         assert read_line(client) == b"220 ready\n"
 
 
-def test_a_dialogue_of_small_messages_keeps_its_order_and_is_not_held_up(plane: Process, backend: Make) -> None:
+def test_small_messages_keep_their_order_without_delay(plane: Process, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry)
     with dial(key) as client:
         read_line(client)
@@ -93,7 +93,7 @@ def test_a_dialogue_of_small_messages_keeps_its_order_and_is_not_held_up(plane: 
             assert read_line(client) == b"%d\n" % number
 
 
-def test_data_behind_an_urgent_byte_is_not_held_back(plane: Process, backend: Make) -> None:
+def test_data_after_an_urgent_byte_is_not_delayed(plane: Process, backend: Make) -> None:
     received = bytearray()
 
     def collect(sock: socket.socket) -> None:
@@ -103,8 +103,8 @@ def test_data_behind_an_urgent_byte_is_not_held_back(plane: Process, backend: Ma
     key = plane.serve(backend(collect).entry)
     with dial(key) as client:
         client.sendall(b"one ")
-        wait_until(lambda: received == b"one ", "the connection is there")
-        os.kill(plane.pid, signal.SIGSTOP)  # what follows is there at once when it goes on
+        wait_until(lambda: received == b"one ", "the connection")
+        os.kill(plane.pid, signal.SIGSTOP)  # so that it finds all the following data at once when it resumes
         for data, flags in ((b"two ", 0), (b"!", socket.MSG_OOB), (b"three", 0)):
             client.send(data, flags)
         os.kill(plane.pid, signal.SIGCONT)
@@ -115,12 +115,12 @@ def test_an_empty_connection_ends_on_both_sides(plane: Process, backend: Make) -
     ends: list[bytes] = []
     key = plane.serve(backend(lambda sock: ends.append(read_all(sock))).entry)
     dial(key).close()
-    wait_until(lambda: ends == [b""], "the server saw the end")
+    wait_until(lambda: ends == [b""], "the server to see the close")
     plane.wait_idle(key)
 
 
 class Source:
-    """Bytes from a seed, sent in pieces of random size; the receiver compares their hash."""
+    """Seeded random bytes, sent in pieces of random size; the receiver compares their hash."""
 
     def __init__(self, seed: int, size: int) -> None:
         self._chance = random.Random(seed)
@@ -149,7 +149,7 @@ def receive(sock: socket.socket, into: list[str]) -> None:
 
 
 def duplex(sock: socket.socket, source: Source, into: list[str]) -> None:
-    """Send and receive everything at the same time, then end."""
+    """Send and receive everything at the same time, then half-close."""
     sender = threading.Thread(target=lambda: (source.send(sock), sock.shutdown(socket.SHUT_WR)))
     sender.start()
     receive(sock, into)
@@ -163,13 +163,13 @@ def test_bulk_in_both_directions_at_once_arrives_byte_for_byte(plane: Process, b
     key = plane.serve(backend(lambda sock: duplex(sock, down, at_server)).entry)
     with dial(key, limit_s=30.0) as client:
         duplex(client, up, at_client)
-    wait_until(lambda: at_server, "the server has everything")
+    wait_until(lambda: at_server, "the server to receive everything")
     assert at_server == [f"{BULK} {up.hash.hexdigest()}"]
     assert at_client == [f"{BULK} {down.hash.hexdigest()}"]
     traffic = plane.wait_idle(key).traffic
     assert (traffic.bytes_in, traffic.bytes_out) == (BULK, BULK)
     pipes = [name for name in plane.descriptors() if name.startswith("pipe:")]
-    assert len(pipes) == 4, "both directions were spliced, and their pipes are kept for the next"
+    assert len(pipes) == 4, "both directions were spliced, and their pipes are kept for reuse"
 
 
 def test_many_bulk_connections_at_once_do_not_mix(plane: Process, backend: Make) -> None:
@@ -189,7 +189,7 @@ def test_many_bulk_connections_at_once_do_not_mix(plane: Process, backend: Make)
     plane.wait_idle(key)
 
 
-def test_a_slow_reader_holds_its_sender_back_and_costs_no_memory(plane: Process, backend: Make) -> None:
+def test_slow_server_applies_backpressure_without_buffering(plane: Process, backend: Make) -> None:
     may_read = threading.Event()
     size: list[int] = []
 
@@ -218,7 +218,7 @@ def test_a_slow_reader_holds_its_sender_back_and_costs_no_memory(plane: Process,
     assert sorted(size) == [0, sent + 3]
 
 
-def test_a_client_that_does_not_read_holds_its_server_back(plane: Process, backend: Make) -> None:
+def test_slow_client_applies_backpressure_to_the_server(plane: Process, backend: Make) -> None:
     sent: list[int] = []
 
     def flood(sock: socket.socket) -> None:
@@ -233,13 +233,13 @@ def test_a_client_that_does_not_read_holds_its_server_back(plane: Process, backe
 
     key = plane.serve(backend(flood).entry)
     with dial(key) as client:
-        wait_until(lambda: sent, "the server is held back", 10.0)
+        wait_until(lambda: sent, "the server to block", 10.0)
         assert sent[0] < 64 << 20
         assert len(read_all(client)) == sent[0]
 
 
-@pytest.mark.parametrize("bulk", [False, True], ids=["after a few bytes", "amid bulk"])
-def test_a_client_that_resets_is_passed_on_as_a_reset(plane: Process, backend: Make, bulk: bool) -> None:
+@pytest.mark.parametrize("bulk", [False, True], ids=["after a few bytes", "during bulk transfer"])
+def test_client_reset_is_forwarded(plane: Process, backend: Make, bulk: bool) -> None:
     ends: list[str] = []
 
     def watch(sock: socket.socket) -> None:
@@ -252,15 +252,15 @@ def test_a_client_that_resets_is_passed_on_as_a_reset(plane: Process, backend: M
     key = plane.serve(backend(watch).entry)
     client = dial(key)
     client.sendall(bytes(5 << 20) if bulk else b"hello")
-    wait_until(lambda: plane.service(key).traffic.bytes_in, "the plane is in the middle of it")
+    wait_until(lambda: plane.service(key).traffic.bytes_in, "the transfer to start")
     reset(client)
-    wait_until(lambda: ends, "the server saw the end")
+    wait_until(lambda: ends, "the server to see the close")
     assert ends == ["reset"]
     plane.wait_idle(key)
 
 
-@pytest.mark.parametrize("bulk", [False, True], ids=["after a few bytes", "amid bulk"])
-def test_a_server_that_dies_is_passed_on_as_a_reset(plane: Process, backend: Make, bulk: bool) -> None:
+@pytest.mark.parametrize("bulk", [False, True], ids=["after a few bytes", "during bulk transfer"])
+def test_server_reset_is_forwarded(plane: Process, backend: Make, bulk: bool) -> None:
     def die(sock: socket.socket) -> None:
         sock.recv(1)
         sock.sendall(bytes(5 << 20) if bulk else b"half an ans")
@@ -290,7 +290,7 @@ def test_a_reset_reaches_a_client_that_is_only_sending(plane: Process, backend: 
     plane.wait_idle(key)
 
 
-def test_a_storm_of_connections_leaves_no_descriptor_behind(plane: Process, backend: Make) -> None:
+def test_connection_burst_leaks_no_descriptors(plane: Process, backend: Make) -> None:
     key = plane.serve(backend(echo("A")).entry, backend(echo("B"), SERVERS + "2").entry)
     before = sorted(plane.descriptors())
     chance = random.Random(7)
@@ -310,14 +310,14 @@ def test_a_storm_of_connections_leaves_no_descriptor_behind(plane: Process, back
             if ending == "half":
                 client.shutdown(socket.SHUT_WR)
             client.close()
-    wait_until(lambda: plane.service(key).traffic.connections == 480, "every client was served")
+    wait_until(lambda: plane.service(key).traffic.connections == 480, "all clients to be served")
     state = plane.wait_idle(key)
     wait_until(lambda: sorted(plane.descriptors()) == before, "the same descriptors as at the start")
     assert state.refused == {}
 
 
 class Owner:
-    """What a relay needs, and no more."""
+    """A minimal owner for a relay."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -332,8 +332,8 @@ class Owner:
     connect_failed = half_closed = forget = later
 
 
-def test_a_connection_that_has_ended_leaves_no_garbage() -> None:
-    """Cycles would stay until a collection, which the proxy makes rarely: memory would follow the number of connections."""
+def test_closed_relay_leaves_no_reference_cycle() -> None:
+    """The proxy collects garbage rarely, so cycles would make its memory grow with the number of connections."""
     owner = Owner()
     assignment = SimpleNamespace(server=SimpleNamespace(connections=set(), bytes_in=0, bytes_out=0))
     gc.collect()

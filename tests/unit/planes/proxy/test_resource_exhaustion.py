@@ -1,4 +1,4 @@
-"""A node that lacks ports, descriptors or a route: open connections stay, and new ones are refused with the reason."""
+"""A node without free ports, descriptors or a route: existing connections stay open, and new ones are rejected."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def bench(lone_host: None, relay: str) -> Iterator[Bench]:
 
 @pytest.fixture
 def dial(bench: Bench) -> Iterator[Dial]:
-    """Connects clients, from the first of which on the node has only ``PORTS`` ports."""
+    """Connects clients. From the first one on, the node has only ``PORTS`` source ports."""
     ports = iter(range(2000, 3000))
     with contextlib.ExitStack() as stack:
 
@@ -53,18 +53,18 @@ def assert_refused(bench: Bench, client: socket.socket, reason: str, text: str) 
         bench.read(client, 9)
     assert bench.service().refused == {reason: 1}
     (event,) = bench.engine.shortages.take()
-    assert (event.about, event.felt, event.text.partition(", open ones stay")[0]) == (
+    assert (event.about, event.felt, event.text.partition(", existing ones stay open")[0]) == (
         reason,
         True,
-        f"{text}: new connections are refused",
+        f"{text}: new connections are rejected",
     )
 
 
-def test_without_a_port_the_new_client_is_refused_and_the_others_stay(bench: Bench, backend: Make, dial: Dial) -> None:
+def test_port_exhaustion_rejects_new_client_and_keeps_others(bench: Bench, backend: Make, dial: Dial) -> None:
     server = backend(echo("A"))
     key = bench.serve(server.entry)
     held = hold(bench, dial, key)
-    assert_refused(bench, dial(key), "no_port", f"no free port for {server.endpoint}")
+    assert_refused(bench, dial(key), "no_port", f"no free source port for {server.endpoint}")
     for client in held:
         client.sendall(b"x")
         assert bench.read(client, 9) == b"x"
@@ -72,7 +72,7 @@ def test_without_a_port_the_new_client_is_refused_and_the_others_stay(bench: Ben
 
 
 @pytest.mark.parametrize("persistent", [False, True])
-def test_without_a_port_a_client_gets_another_server_unless_it_is_persistent(
+def test_port_exhaustion_redispatches_unless_client_is_persistent(
     bench: Bench, backend: Make, dial: Dial, persistent: bool
 ) -> None:
     other, first = backend(echo("B"), SERVERS + "2"), backend(echo("A"))
@@ -80,28 +80,28 @@ def test_without_a_port_a_client_gets_another_server_unless_it_is_persistent(
     bench.engine.apply([EditService(ServiceEntry(key=key, scheduler="fo", persistence_timeout_s=60 * persistent))])
     hold(bench, dial, key)
     if persistent:
-        assert_refused(bench, dial(key), "no_port", f"no free port for {first.endpoint}")
+        assert_refused(bench, dial(key), "no_port", f"no free source port for {first.endpoint}")
     else:
         assert bench.read(dial(key), 9) == b"B\n"
         assert [event.felt for event in bench.engine.shortages.take()] == [False]
 
 
-@pytest.mark.parametrize("then", ["a port comes back", "none does", "the service goes"])
-def test_a_client_waits_for_a_port_while_connections_end(bench: Bench, backend: Make, dial: Dial, then: str) -> None:
+@pytest.mark.parametrize("then", ["port is freed", "no port is freed", "service is deleted"])
+def test_client_is_queued_for_a_port_while_connections_close(bench: Bench, backend: Make, dial: Dial, then: str) -> None:
     server = backend(echo("A"))
     key = bench.serve(server.entry)
     reset(hold(bench, dial, key, 1)[0])
     bench.turn(lambda: not bench.states())
     held, late = hold(bench, dial, key), dial(key)
     bench.turn(lambda: bench.service().servers[0].active > len(bench.states()))
-    if then == "none does":
+    if then == "no port is freed":
         bench.clock.now += COMES_BACK_S
-        assert_refused(bench, late, "no_port", f"no free port for {server.endpoint}")
+        assert_refused(bench, late, "no_port", f"no free source port for {server.endpoint}")
         return
     reset(held[0])
     bench.turn(lambda: len(bench.states()) < PORTS)
     bench.clock.now += RETRY_S
-    if then == "a port comes back":
+    if then == "port is freed":
         assert (bench.read(late, 9), bench.service().refused) == (b"A\n", {})
     else:
         bench.engine.apply([DeleteService(key)])
@@ -109,17 +109,17 @@ def test_a_client_waits_for_a_port_while_connections_end(bench: Bench, backend: 
             bench.read(late, 9)
 
 
-def test_a_proxy_that_stays_full_refuses(bench: Bench, backend: Make, dial: Dial) -> None:
+def test_proxy_that_stays_full_rejects_clients(bench: Bench, backend: Make, dial: Dial) -> None:
     key = bench.serve(backend(echo("A")).entry)
     bench.engine.max_connections = 1
     hold(bench, dial, key, 1)
     late = dial(key)
     bench.turn(lambda: [event.felt for event in bench.engine.shortages.take()] == [False])
     bench.clock.now += QUEUED_S
-    assert_refused(bench, late, "too_many_connections", f"no free descriptor for {key.endpoint}")
+    assert_refused(bench, late, "too_many_connections", f"no free file descriptor for {key.endpoint}")
     assert bench.states() == ["ESTABLISHED"]
 
 
-def test_a_missing_route_is_named(bench: Bench, dial: Dial) -> None:
+def test_missing_route_is_reported(bench: Bench, dial: Dial) -> None:
     key = bench.serve(ServerEntry(endpoint=Endpoint("192.0.2.1", 80)))  # the namespace of the test has no route
     assert_refused(bench, dial(key), "no_route", "no route to 192.0.2.1:80")

@@ -1,4 +1,4 @@
-"""Questions and streams of UDP services: how long each lasts, what limits count, and who makes room."""
+"""Short UDP flows and streams: expiry, thresholds and eviction."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.planes.proxy.test_engine import Bench
 
 
 class Resolver(Bench):
-    """An engine with a name server, whose clients are known by their ports."""
+    """An engine with a DNS-like server, whose clients are identified by their ports."""
 
     def __init__(self) -> None:
         super().__init__("Python")
@@ -27,7 +27,7 @@ class Resolver(Bench):
         self.key = self.serve(self.server.entry, protocol=Protocol.UDP)
 
     def ask(self, *ports: int) -> list[bool]:
-        """Ask from each port in turn; return who got an answer."""
+        """Send a query from each port in turn; return which ones were answered."""
         answered: list[bool] = []
         for port in ports:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
@@ -56,7 +56,7 @@ def resolver(lone_host: None) -> Iterator[Resolver]:
     made.server.close()
 
 
-def test_questions_of_dns_never_become_streams_and_end_within_seconds(resolver: Resolver) -> None:
+def test_dns_sessions_never_become_streams_and_expire_in_seconds(resolver: Resolver) -> None:
     resolver.ask(1)
     resolver.key = ServiceKey(Protocol.UDP, Endpoint(VIRTUAL, DNS_PORT))
     resolver.engine.apply([AddService(ServiceEntry(key=resolver.key)), AddServer(resolver.key, resolver.server.entry)])
@@ -67,7 +67,7 @@ def test_questions_of_dns_never_become_streams_and_end_within_seconds(resolver: 
     assert all(resolver.ask(*sorted([*range(2, 9)] * 3)))
 
 
-def test_the_oldest_question_makes_room_before_any_stream_and_the_node_keeps_ports(resolver: Resolver) -> None:
+def test_oldest_short_flow_is_evicted_before_streams_and_ports_stay_free(resolver: Resolver) -> None:
     resolver.have_ports(4)
     resolver.stream(1)
     assert all(resolver.ask(*range(2, 10)))
@@ -81,7 +81,7 @@ def test_the_oldest_question_makes_room_before_any_stream_and_the_node_keeps_por
     assert (resolver.ask(1, 10), resolver.remembered()) == ([True, True], [1, 9, 10])
 
 
-def test_questions_make_room_where_other_programs_have_most_ports(resolver: Resolver) -> None:
+def test_short_flows_are_evicted_when_other_programs_hold_most_ports(resolver: Resolver) -> None:
     resolver.have_ports(4)
     with contextlib.ExitStack() as stack:
         for _ in range(3):
@@ -89,7 +89,7 @@ def test_questions_make_room_where_other_programs_have_most_ports(resolver: Reso
         assert all(resolver.ask(1, 2, 3))
 
 
-def test_messages_that_nobody_answers_make_room_among_themselves(resolver: Resolver) -> None:
+def test_unanswered_flood_evicts_only_unanswered_sessions(resolver: Resolver) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as syslog:
         syslog.bind((CLIENT, 514))
         key = resolver.serve(ServerEntry(endpoint=Endpoint(CLIENT, 514)), protocol=Protocol.UDP)
@@ -103,7 +103,7 @@ def test_messages_that_nobody_answers_make_room_among_themselves(resolver: Resol
     assert resolver.remembered() == [1, 8, 9]
 
 
-def test_a_batch_of_messages_arrives_whole_though_each_takes_the_room_of_another(resolver: Resolver) -> None:
+def test_batch_is_fully_forwarded_although_each_datagram_evicts_a_session(resolver: Resolver) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as syslog:
         syslog.bind((CLIENT, 514))
         key = resolver.serve(ServerEntry(endpoint=Endpoint(CLIENT, 514)), protocol=Protocol.UDP)
@@ -115,10 +115,10 @@ def test_a_batch_of_messages_arrives_whole_though_each_takes_the_room_of_another
         resolver.turn(lambda: resolver.remembered() == [5, 6])
         messages, senders = zip(*(syslog.recvfrom(9, socket.MSG_DONTWAIT) for _ in range(6)), strict=True)
     assert b"".join(messages) == b"123456"
-    assert len(set(senders)) == 6, "a late answer would go to another client"
+    assert len(set(senders)) == 6, "a late reply would go to another client"
 
 
-def test_an_answered_question_leaves_its_socket_to_a_client_of_its_server_alone(resolver: Resolver) -> None:
+def test_evicted_socket_is_reused_only_for_the_same_server(resolver: Resolver) -> None:
     def ports() -> set[int]:
         return {int(line.split()[1][-4:], 16) for line in Path("/proc/thread-self/net/udp").read_text().splitlines()[1:]}
 
@@ -137,8 +137,8 @@ def test_an_answered_question_leaves_its_socket_to_a_client_of_its_server_alone(
     assert len(ports()) == len(before)
 
 
-@pytest.mark.parametrize("event", ["a late answer", "the server is removed", "a sweep"])
-def test_a_socket_that_waits_for_its_next_client_is_closed_by(resolver: Resolver, event: str) -> None:
+@pytest.mark.parametrize("event", ["a late reply", "the server is removed", "a sweep"])
+def test_spare_socket_is_closed_by_late_reply_removal_or_sweep(resolver: Resolver, event: str) -> None:
     sessions = resolver.engine.sessions
     sessions.max_sessions = 32
     assert all(resolver.ask(*range(1, 33)))
@@ -147,7 +147,7 @@ def test_a_socket_that_waits_for_its_next_client_is_closed_by(resolver: Resolver
         resolver.engine.apply([AddServer(resolver.key, other.entry)])
         resolver.ask(33)
     ((spare,),) = filter(None, sessions.spare.values())
-    if event == "a late answer":
+    if event == "a late reply":
         resolver.server.socket.sendto(b"late", spare.socket.getsockname())
     elif event == "the server is removed":
         resolver.engine.apply([DeleteServer(resolver.key, resolver.server.endpoint)])
@@ -157,7 +157,7 @@ def test_a_socket_that_waits_for_its_next_client_is_closed_by(resolver: Resolver
     assert not sessions.spare
 
 
-def test_questions_give_their_descriptors_to_connections(resolver: Resolver, backend: Callable[..., Backend]) -> None:
+def test_short_flows_are_evicted_for_tcp_connections(resolver: Resolver, backend: Callable[..., Backend]) -> None:
     key = resolver.serve(backend(echo("A")).entry)
     resolver.engine.max_connections = 3  # six descriptors, of which the listeners have two
     assert all(resolver.ask(*range(1, 10)))
@@ -166,16 +166,14 @@ def test_questions_give_their_descriptors_to_connections(resolver: Resolver, bac
         assert resolver.read(client, 9) == b"A\n"
 
 
-def test_a_threshold_counts_streams_and_no_answered_question(resolver: Resolver) -> None:
+def test_threshold_counts_streams_but_not_answered_short_flows(resolver: Resolver) -> None:
     resolver.engine.apply([EditServer(resolver.key, ServerEntry(endpoint=resolver.server.endpoint, upper_threshold=2))])
     assert all(resolver.ask(*range(1, 10)))
     resolver.stream(1, 2)
     assert resolver.ask(10) == [False]
 
 
-def test_datagrams_that_the_proxy_has_no_time_for_are_counted_and_told(
-    resolver: Resolver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_receive_buffer_drops_are_counted_and_reported(resolver: Resolver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(udp, "RECEIVE_BUFFER", 1)
     key = resolver.serve(resolver.server.entry, protocol=Protocol.UDP)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:

@@ -39,7 +39,7 @@ def ask(sock: socket.socket, key: ServiceKey, data: bytes = b"x") -> bytes:
     return answer
 
 
-def test_a_client_keeps_its_server_and_another_port_is_another_client(plane: Process, servers: list[DatagramBackend]) -> None:
+def test_udp_session_keeps_its_server_per_source_port(plane: Process, servers: list[DatagramBackend]) -> None:
     key = plane.serve(*(s.entry for s in servers), protocol=UDP)
     with caller() as one, caller() as two:
         assert [ask(one, key)[:1] for _ in range(3)] == [b"B"] * 3
@@ -70,7 +70,7 @@ def test_a_deleted_service_closes_its_sessions_and_leaves_no_descriptor(plane: P
     assert sorted(plane.descriptors()) == before
 
 
-def test_what_a_server_refuses_goes_to_another_one(plane: Process, servers: list[DatagramBackend]) -> None:
+def test_refused_datagrams_are_resent_to_another_server(plane: Process, servers: list[DatagramBackend]) -> None:
     key = plane.serve(servers[0].entry, refusing(), refusing(SERVERS + "8"), protocol=UDP)
     with caller() as client:
         for question in (b"A?", b"AAAA?"):
@@ -80,7 +80,7 @@ def test_what_a_server_refuses_goes_to_another_one(plane: Process, servers: list
     assert plane.service(key).refused == {}
 
 
-def test_the_supervisor_hears_of_a_client_that_every_server_refuses(plane: Process) -> None:
+def test_supervisor_is_notified_when_all_servers_refuse(plane: Process) -> None:
     key = plane.serve(refusing(), protocol=UDP)
     with caller() as client:
         client.sendto(b"x", (key.endpoint.address, key.endpoint.port))
@@ -89,12 +89,12 @@ def test_the_supervisor_hears_of_a_client_that_every_server_refuses(plane: Proce
     assert (plane.connections(), plane.service(key).refused) == ([], {"connect_failed": 1})
 
 
-def test_a_datagram_service_of_dead_weight_drops_and_counts(plane: Process, servers: list[DatagramBackend]) -> None:
+def test_datagrams_are_dropped_and_counted_when_all_weights_are_0(plane: Process, servers: list[DatagramBackend]) -> None:
     from relevo.model.service_table import ServerEntry
 
     key = plane.serve(ServerEntry(endpoint=servers[0].endpoint, weight=0), protocol=UDP)
     with caller() as client:
         for _ in range(3):
             client.sendto(b"x", (key.endpoint.address, key.endpoint.port))
-        wait_until(lambda: plane.service(key).refused == {"no_destination": 3}, "three refusals")
+        wait_until(lambda: plane.service(key).refused == {"no_destination": 3}, "three rejected datagrams")
     assert plane.connections() == []
