@@ -15,6 +15,7 @@ from typing import Any, get_args
 import click
 import msgspec
 
+from relevo.alerts.message import condition_alert
 from relevo.api import schema
 from relevo.cli.commands import relevo
 from relevo.compat.ipvsadm.options import OPTIONS
@@ -23,6 +24,8 @@ from relevo.compat.keepalived.options import SIGNALS
 from relevo.config import compile_text
 from relevo.config.language.reference import blocks
 from relevo.model import Configuration
+from relevo.model.condition import Condition
+from relevo.model.problems import TOLD_AS_CHANGES, Kind, Level
 from relevo.node.recorder import decode_calls
 from relevo.observe.legacy_json_keys import with_former_names
 from relevo.observe.redacted_config import without_secrets
@@ -128,7 +131,9 @@ def lines() -> list[str]:
             found |= set(json_of(operation.gives, f"answer {route}"))
     for line in exposition(snapshot(), keepalived=True).decode().splitlines():
         found.add(f"metric {line.split()[2]}" if line.startswith("# TYPE") else f"metric {_labels(line)}")
-    found |= {f"keyword {block.name}: {keyword.key}" for block in blocks() for keyword in block.keywords}
+    found |= {f"keyword {block.name}: {name}" for block in blocks() for each in block.keywords for name in (each.name, each.key)}
+    for kind in set(Kind) - TOLD_AS_CHANGES:
+        found.add(f"email {kind}: {condition_alert(Condition.of(Level.WARNING, kind, 'SUBJECT'), begun=True).subject}")
     return sorted(found - {"metric #"})
 
 

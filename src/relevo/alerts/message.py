@@ -1,7 +1,7 @@
 """The texts of alerts, for email and webhooks: a subject, one sentence between ``=>`` and ``<=``, and the reason.
 
-Users filter their email by subject, so the subjects that keepalived also sends must match it exactly. ``StoredAlert.reason``
-extracts the reason from the body by the prefix of its line.
+Users filter their email by subject, so subjects never change, and those that keepalived also sends match it exactly.
+``StoredAlert.reason`` extracts the reason from the body by the prefix of its line.
 """
 
 from __future__ import annotations
@@ -22,6 +22,51 @@ _BODIES: Final = {
 }
 _DECIDERS: Final = {"relevo server": "An administrator (relevo server)", "reload": "A reload"}
 """Pseudo check names for changes that an administrator caused (``fsm.pool``), and their wording in an alert."""
+_PROBLEM_SUBJECTS: Final = {
+    "nothing_configured": "has no virtual router, server or route: this node does nothing",
+    "reload_refused": "was refused at the last reload: the former one counts",
+    "former_in_use": "is not in use, and the next reload or restart reads it",
+    "file_faulty": "has errors, and is used in part only",
+    "not_in_force": "is not in force",
+    "process_silent": "does not answer",
+    "process_limited": "does not run as it should",
+    "state_not_kept": "cannot be written: a restart would lose orders and alerts",
+    "state_not_read": "has what the daemon may not read",
+    "orders_lost": "has orders that cannot be read: their servers may be in service",
+    "list_faulty": "has wrong lines",
+    "web_fails": "fails: dashboard, API and metrics may not answer",
+    "flapping": "comes and goes",
+    "tracker_fails": "has a tracker that fails",
+    "two_masters": "may have two masters",
+    "adverts_cut": "has adverts that do not arrive, and beats alone decide",
+    "beats_cut": "runs, but beats fail, and adverts alone decide",
+    "not_fenced": "is lost and not fenced: this node does not take over",
+    "address_taken": "is this node's own address, and another host's too",
+    "router_id_shared": "has the virtual_router_id of another cluster",
+    "bfd_shut_down": "is shut down, and its last verdict counts",
+    "cannot_send": "cannot reach its neighbours",
+    "adverts_flood": "hears a flood of adverts",
+    "clocks_differ": "may soon drop the signed adverts of its peer",
+    "kernel_refuses": "is refused by the kernel",
+    "directors_differ": "has other services than this node",
+    "sync_fails": "fails: a takeover would lose connections",
+    "sync_incomplete": "is not complete: a takeover now would lose connections",
+    "plane_failed": "fails: nothing new is forwarded",
+    "plane_limited": "does not do all that the file asks for",
+    "check_not_run": "cannot run: nobody looks at what it guards",
+    "source_unusable": "gives no usable answer",
+    "everybody_denied": "lets nobody in",
+    "sources_limited": "refuses sources above their limits",
+    "certificate_ends": "must be replaced",
+    "routes_fail": "cannot be told what to announce",
+    "route_unheard": "is announced to nobody",
+    "alerts_stuck": "do not leave",
+    "alerts_lost": "are refused, and lost",
+    "notify_failed": "has a script that failed",
+    "pipe_fails": "gets no events to its reader",
+}
+"""The published email subjects by problem kind. Mail filters match them, so they stay fixed when ``Kind.sentence`` is reworded.
+"""
 
 
 class Alert(msgspec.Struct, frozen=True):
@@ -66,7 +111,7 @@ def vrrp_alert(kind: str, name: str, state: str, reason: str = "") -> Alert:
 
 def contested_alert(name: str, reason: str) -> Alert:
     """Return the alert for a VIP conflict with another host."""
-    return Alert(f"VRRP Instance {name} - Addresses contested", _body("Another host takes the VRRP VIPs", reason))
+    return Alert(f"VRRP Instance {name} - Addresses contested", _body("Another host is using the VRRP VIPs", reason))
 
 
 def server_alert(service: str, server: str, up: bool, check: str, reason: str) -> Alert:
@@ -90,22 +135,22 @@ def quorum_alert(service: str, up: bool, quorum: int, hysteresis: int, weight: i
 def route_alert(prefix: str, announced: bool, reason: str) -> Alert:
     """Return the alert for a route that is announced or withdrawn."""
     if announced:
-        return Alert(f"BGP route {prefix} - ANNOUNCED", _body("Traffic may come here"))
-    return Alert(f"BGP route {prefix} - WITHDRAWN", _body("Traffic goes elsewhere", reason))
+        return Alert(f"BGP route {prefix} - ANNOUNCED", _body("This node may receive traffic for the prefix"))
+    return Alert(f"BGP route {prefix} - WITHDRAWN", _body("This node no longer attracts traffic for the prefix", reason))
 
 
 def director_alert(name: str, heard: bool, reason: str) -> Alert:
     """Return the alert for a peer that has gone down or come back."""
     if heard:
-        return Alert(f"Director {name} - HEARD", _body("It can take over again", reason))
-    return Alert(f"Director {name} - SILENT", _body("If this node fails, it may not take over", reason))
+        return Alert(f"Director {name} - HEARD", _body("The peer is reachable and can take over again", reason))
+    return Alert(f"Director {name} - SILENT", _body("The peer is unreachable and may not take over if this node fails", reason))
 
 
 def condition_alert(condition: Condition, *, begun: bool) -> Alert:
     """Return the alert for a problem that was raised or cleared."""
-    problem = f"{condition.subject} {condition.kind.sentence}"
+    problem = f"{condition.subject} {_PROBLEM_SUBJECTS.get(condition.kind, condition.kind.sentence)}"
     if not begun:
-        return Alert(f"Problem OVER - {problem}", _body(f"No longer: {condition}"))
+        return Alert(f"Problem OVER - {problem}", _body(f"Problem cleared: {condition}"))
     steps = "".join(f"\n{step}" for step in (condition.ask, condition.advice) if step)
     reason = f"Reason: {condition.reason}\n" if condition.reason else ""
     return Alert(f"Problem {condition.level.upper()} - {problem}", f"=> {condition} <=\n\n{reason}{steps}")

@@ -17,7 +17,7 @@ from __future__ import annotations
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from relevo.model.problems import Kind, Level
+from relevo.model.problems import SUBJECT_LABELS, Kind, Level
 from relevo.model.reason import Reason, Why, in_words
 
 
@@ -67,6 +67,11 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
         return (self.subject, *self.others)
 
     @property
+    def label(self) -> str:
+        """The subject as text output shows it."""
+        return SUBJECT_LABELS.get(self.subject, self.subject)
+
+    @property
     def predicate(self) -> Reason:
         """The description that follows the subject: the kind, the number of subjects affected, and the reason."""
         matter = Reason(self.kind.value)
@@ -77,7 +82,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def sentence(self) -> Reason:
         """The full description, including the subject."""
-        return Reason(Why.WHO, (self.subject, self.predicate))
+        return Reason(Why.WHO, (self.label, self.predicate))
 
     def __str__(self) -> str:
         return str(self.sentence)

@@ -253,6 +253,18 @@ MAILS: Final = "mails"
 WEBHOOK_ALERTS: Final = "webhook alerts"
 """Subjects of problems with the two alert channels."""
 
+SUBJECT_LABELS: Final = {
+    "state folder": "state directory",
+    "synchronisation": "connection sync",
+    "the second way": "heartbeat channel",
+    "the way back": "configuration rollback",
+    "the watch for rivals": "address conflict detection",
+    "the watch for peers": "unicast peer monitoring",
+    "the socket of BFD": "BFD socket",
+    "more than can be kept": "further problems of this kind",
+}
+"""The names that text output shows for some problem subjects. JSON and metric labels keep the subject, which programs match."""
+
 
 def mails_to(recipient: str) -> str:
     """Return the subject of a problem with one email recipient."""
