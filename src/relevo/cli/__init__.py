@@ -1,1 +1,1 @@
-"""The ``relevo`` command. Results go to standard output, everything else to standard error; ``-j`` gives JSON."""
+"""The ``relevo`` command. Results go to standard output and all other messages to standard error; ``-j`` selects JSON."""

@@ -1,7 +1,7 @@
-"""``relevo access``: denies or allows clients in the data plane of the running daemon, and shows what is listed.
+"""``relevo access``: edits and shows the deny and allow lists of the running daemon.
 
-The daemon checks the prefixes, and keeps the lists. This command only looks for two slips that shut out more clients than were
-meant: bits behind the length of a prefix, and prefixes that together are a whole IP version.
+The daemon validates the prefixes and stores the lists. This command only detects two mistakes that block more clients than
+intended: a prefix with host bits set, and prefixes that together cover a whole address family.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from relevo.model.service_table import ConnectionFilter
 
 ACTIONS: Final = ("deny", "allow", "forget")
 SHOWN: Final = 20
-"""Prefixes that are shown unless another number is wanted."""
+"""Default number of prefixes to list."""
 MAX_COUNTED: Final = 20
-"""Prefixes whose connections are counted for a question: for each, the data plane goes through its whole table."""
+"""Maximum number of prefixes whose connections are counted for the prompt: each count scans the whole connection table."""
 ALL_OF_IPV4: Final = IPv6Network("::ffff:0:0/96")
-"""Where the data plane has the addresses of IPv4: a prefix of IPv6 around them denies them too."""
+"""The data plane stores IPv4 addresses in this range, so an IPv6 prefix that contains it also denies all of IPv4."""
 
 Network = IPv4Network | IPv6Network
 
@@ -35,26 +35,27 @@ Network = IPv4Network | IPv6Network
 @click.command()
 @click.argument("action", type=click.Choice(ACTIONS), required=False)
 @click.argument("prefix", nargs=-1)
-@click.option("--limit", type=int, help="Maximum number of prefixes that are shown [default: 20, after a change none].")
-@click.option("-y", "--yes", is_flag=True, help="Ask nothing.")
-@click.option("-j", "--json", "as_json", is_flag=True, help="As JSON.")
+@click.option("--limit", type=int, help="Maximum number of prefixes to list [default: 20; 0 after a change].")
+@click.option("-y", "--yes", is_flag=True, help="Do not prompt for confirmation.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the lists as JSON.")
 @run_dir_option
 def access(action: str | None, prefix: tuple[str, ...], limit: int | None, yes: bool, as_json: bool, run_dir: str | None) -> None:
-    """Deny addresses and prefixes, or let them in always; or show what is listed, and how many packets each has decided on.
+    """Block or allow client addresses and prefixes (access control list). Without arguments, list the entries with their packet
+    counters.
 
     \b
-    deny    drops what comes from there to a virtual server, and ends the connections
-    allow   lets it in: it is no unknown client to syn_proof, and an exception from a shorter prefix that is denied
-    forget  lists it no longer
+    deny    drop packets from PREFIX to any virtual server, and close its connections
+    allow   always accept PREFIX: skip the SYN challenge, override less specific deny entries
+    forget  remove PREFIX from the lists
 
-    In a terminal it asks first if a denial means everybody, or has bits behind its length, as 192.0.2.7/24 has. Without one it
-    does as it is told, and says so on standard error.
+    On a terminal, deny prompts for confirmation if it would block all clients, or if a prefix has host bits set, as in
+    192.0.2.7/24. Without a terminal, it applies the change and prints a warning to standard error.
 
-    It stays so over restarts of the daemon, until relevo stop or the next start of the machine. Lists that are to stay are in the
-    files of deny_file and allow_file, which relevo reload reads again.
+    Entries survive daemon restarts, but not relevo stop or a reboot. Put permanent entries in the files named by deny_file and
+    allow_file, which relevo reload reads again.
     """
     if bool(action) is not bool(prefix):
-        raise click.UsageError("write deny, allow or forget, and then the addresses or prefixes")
+        raise click.UsageError("missing PREFIX: deny, allow and forget need at least one address or prefix")
     if limit is None:
         limit = 0 if action else SHOWN
     networks = _networks(prefix)
@@ -69,9 +70,9 @@ def access(action: str | None, prefix: tuple[str, ...], limit: int | None, yes: 
     listings = ask_daemon(run_dir, request)
     locked_out = list(listings.everybody_denied)
     if not locked_out and listings.ended is None and not listings.allowed:
-        locked_out = versions  # a daemon of a former release says neither what it has ended, nor whether somebody is left
+        locked_out = versions  # older daemons report neither closed connections nor a lockout
     if locked_out:
-        echo(f"relevo: nobody is let in: every {' and '.join(locked_out)} client is denied", err=True)
+        echo(f"relevo: warning: all {' and '.join(locked_out)} clients are now denied", err=True)
     if as_json:
         echo(json_of(listings))
     else:
@@ -79,7 +80,7 @@ def access(action: str | None, prefix: tuple[str, ...], limit: int | None, yes: 
 
 
 def _networks(prefixes: tuple[str, ...]) -> dict[str, Network]:
-    """Return the network that each prefix means. If one is invalid, return none: the daemon's answer has the error."""
+    """Return the network of each prefix, or an empty dict if any is invalid: the daemon reports that error."""
     try:
         return {prefix: ip_network(prefix, strict=False) for prefix in prefixes}
     except ValueError:
@@ -87,16 +88,16 @@ def _networks(prefixes: tuple[str, ...]) -> dict[str, Network]:
 
 
 def _slips(networks: dict[str, Network]) -> list[str]:
-    """Say which prefixes have bits behind their length, and what they mean."""
+    """Return a warning for each prefix that has host bits set."""
     return [
-        f"{prefix} means {network}: {network.num_addresses} addresses"
+        f"{prefix} has host bits set and means {network} ({network.num_addresses} addresses)"
         for prefix, network in networks.items()
         if ip_interface(prefix).ip != network.network_address
     ]
 
 
 def _locked_out(networks: Collection[Network]) -> list[str]:
-    """Return the IP versions of which these networks have every address."""
+    """Return the address families that these networks cover completely."""
     ipv4 = list(collapse_addresses(network for network in networks if isinstance(network, IPv4Network)))
     ipv6 = list(collapse_addresses(network for network in networks if isinstance(network, IPv6Network)))
     whole = {
@@ -111,22 +112,22 @@ def _has_terminal() -> bool:
 
 
 def _ask_first(run_dir: str | None, networks: Collection[Network], versions: list[str]) -> None:
-    """End the command unless the user means a denial that looks like a slip."""
+    """Prompt for confirmation of a suspicious deny entry, and abort the command unless the user confirms."""
     clients = ["0.0.0.0/0" if version == "IPv4" else "::/0" for version in versions] or list(map(str, networks))
     connections = "not counted"
     if len(clients) <= MAX_COUNTED:
-        # The answer says how many match, however few it lists.
+        # The reply contains the total number of matches, regardless of the limit.
         requests = (schema.Connections(ConnectionFilter(client=client, templates=False), limit=1) for client in clients)
         connections = str(sum(ask_daemon(run_dir, request).total for request in requests))
-    who = f"every {' and '.join(versions)} client that is not always allowed" if versions else "all of them"
-    if not click.confirm(f"Deny {who}? Connections from there, open or just closed: {connections}", err=True):
-        raise ControlError("nothing is changed")
+    who = f"all {' and '.join(versions)} clients that are not on the allow list" if versions else "all of these addresses"
+    if not click.confirm(f"Deny {who} (open or recently closed connections: {connections})?", err=True):
+        raise ControlError("cancelled; nothing was changed")
 
 
 def _show(listings: Listings) -> None:
     echo(f"{listings.denied} denied, {listings.allowed} always allowed")
     if listings.ended is not None:
-        echo(f"clients with open connections: {listings.ended.clients}; connections ended: {listings.ended.connections}")
+        echo(f"clients with open connections: {listings.ended.clients}; connections closed: {listings.ended.connections}")
     for listed in listings.first:
         source = "from a file" if listed.from_file else ""
         echo(f"  {listed.access:<5}  {listed.prefix:<39}  {listed.packets:>12}  {source}".rstrip())

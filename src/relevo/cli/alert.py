@@ -1,7 +1,8 @@
-"""``relevo alert``: whether alerts arrive, before one is needed.
+"""``relevo alert``: tests the delivery of alerts.
 
-The daemon puts an alert into a queue for mails and one for the webhook, and tries until it arrives. So the answer to the request
-cannot have the outcome. Instead, the command polls both queues until they are empty, and compares them with their former state.
+The daemon adds an alert to the email queue and the webhook queue and retries until it is delivered, so the reply to the request
+cannot contain the result. The command therefore polls both queues until they are empty, and compares them with their earlier
+state.
 """
 
 from __future__ import annotations
@@ -32,19 +33,19 @@ class _Queue(NamedTuple):
 
 @click.group()
 def alert() -> None:
-    """Try the alerts of the running daemon."""
+    """Test email and webhook alerts."""
 
 
 @alert.command()
-@click.option("--timeout", default=60.0, show_default=True, help="Seconds to wait for an answer; exit 1 after that.")
+@click.option("--timeout", default=60.0, show_default=True, help="Seconds to wait for delivery; exit 1 on timeout.")
 @run_dir_option
 def test(timeout: float, run_dir: str | None) -> None:
-    """Send an alert to every recipient and to the webhook, and say what the mail server and the receiver answer."""
+    """Send a test alert to every email recipient and to the webhook, and print the delivery results."""
     before = ask_daemon(run_dir, schema.Status())
     ask_daemon(run_dir, schema.TestAlert())
     queues = _wait_for_delivery(run_dir, before, timeout)
     if not queues:
-        echo("relevo: the alert went nowhere; the log says why", err=True)
+        echo("relevo: the test alert was not queued for email or the webhook; check the daemon's log for the cause", err=True)
         sys.exit(1)
     arrived = [_report(queue) for queue in queues]
     if not all(arrived):
@@ -52,7 +53,7 @@ def test(timeout: float, run_dir: str | None) -> None:
 
 
 def _wait_for_delivery(run_dir: str | None, before: Snapshot, timeout_s: float) -> list[_Queue]:
-    """Return the queues that got the alert, when they are empty or the time is over. Meanwhile print each new error."""
+    """Wait until the queues are empty or the timeout expires, printing each new error. Return the queues that were used."""
     deadline = time.monotonic() + timeout_s
     printed: set[str] = set()
     while True:
@@ -67,26 +68,26 @@ def _wait_for_delivery(run_dir: str | None, before: Snapshot, timeout_s: float) 
             error = queue.now.last_error
             if error and error not in printed:
                 printed.add(error)
-                echo(f"not yet, {queue.name}: {error}", err=True)
+                echo(f"{queue.name}: delivery failed, will retry: {error}", err=True)
 
 
 def _report(queue: _Queue) -> bool:
-    """Print what became of the alert in a queue; return whether every recipient took it."""
+    """Print the delivery result of a queue, and return whether every recipient accepted the alert."""
     error = queue.now.last_error
     if queue.now.delivered <= queue.before.delivered:
-        echo(f"relevo: {queue.name}: not sent: {error or 'no answer yet'}", err=True)
+        echo(f"relevo: {queue.name}: not sent: {error or 'no response yet'}", err=True)
         return False
     if error:
-        echo(f"relevo: {queue.name}: accepted, but not for everybody: {error}", err=True)
+        echo(f"relevo: {queue.name}: accepted for only some recipients: {error}", err=True)
         return False
     echo(f"{queue.name}: {_receipt(queue.now) if queue.name == 'webhook' else 'accepted'}")
     return True
 
 
 def _receipt(webhook: MailSnapshot) -> str:
-    """Say what the answer of a receiver proves. 202 is noncommittal (RFC 9110 §15.3.3): Teams gives it to anything."""
+    """Describe the webhook's response. Status 202 is noncommittal (RFC 9110 §15.3.3): Teams returns it for any request."""
     if webhook.last_status == HTTPStatus.ACCEPTED:
-        return "received (status 202); the receiver does not say whether it shows the alert: look there"
-    if not webhook.last_status:  # a daemon of a former release
-        return "received; the daemon does not say with which status: look whether the alert is shown"
+        return "received (HTTP 202), which does not confirm delivery; check that the receiver shows the alert"
+    if not webhook.last_status:  # older daemons do not report the status
+        return "received, but the daemon does not report the HTTP status; check that the receiver shows the alert"
     return "accepted"

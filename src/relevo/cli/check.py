@@ -1,4 +1,4 @@
-"""``relevo check`` lists the findings about a configuration file, ``relevo config`` prints its model."""
+"""``relevo check`` validates a configuration file, and ``relevo config`` prints its compiled model."""
 
 from __future__ import annotations
 
@@ -20,19 +20,21 @@ from relevo.observe.legacy_json_keys import with_former_names
 from relevo.observe.redacted_config import without_secrets
 
 STATUS_FINDINGS: Final = 5
-"""The exit status for warnings and errors, as keepalived has it under ``-t``."""
+"""The exit status for warnings and errors, as in ``keepalived -t``."""
 NOUNS: Final = (Severity.NOTE, Severity.WARNING, Severity.ERROR)
-"""Severities that have a plural; there are no fatals."""
+"""Severities whose names can be pluralised, unlike "fatal"."""
 
 
 @click.command()
 @click.argument("file", type=PATH, default=DEFAULT_CONFIGURATION)
-@click.option("-j", "--json", "as_json", is_flag=True, help="Findings as JSON.")
-@click.option("--sarif", "as_sarif", is_flag=True, help="Findings as a SARIF 2.1.0 log, for code forges and editors.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the diagnostics as JSON.")
+@click.option("--sarif", "as_sarif", is_flag=True, help="Print the diagnostics as SARIF 2.1.0, for GitHub, GitLab and editors.")
 @click.option(
-    "--strict", is_flag=True, help="Fail on notes too, except those on lvs_sync_daemon and on a change from keepalived."
+    "--strict", is_flag=True, help="Also fail on notes, except those about lvs_sync_daemon and migration from keepalived."
 )
-@click.option("--offline", is_flag=True, help="Skip what depends on this machine: interfaces, addresses, files, the data plane.")
+@click.option(
+    "--offline", is_flag=True, help="Skip the checks that depend on this host: interfaces, addresses, files and the data plane."
+)
 @click.option("-q", "--quiet", is_flag=True, help="Print nothing; only return the exit status.")
 @config_id_option
 def check(
@@ -45,18 +47,20 @@ def check(
     quiet: bool,
     config_id: str | None,
 ) -> None:
-    """Check FILE. Exit 0 without warnings, 5 with warnings or errors, 2, 4 or 6 with more severe ones.
+    """Validate a configuration file.
 
-    Findings concern the file and, unless --offline is given, this machine, its data plane, and how a keepalived that runs
-    with the file is started.
+    Print the errors, warnings and notes for FILE. Unless --offline is given, also check FILE against this host, its data plane,
+    and the command line of any keepalived that is running with the same file.
+
+    Exit 0 if there are no warnings or errors, 5 if there are any, and 2, 4 or 6 on more severe errors.
     """
-    places = Places()  # the positions that findings about the model point at: it has none
+    places = Places()  # source positions for diagnostics; the model itself stores none
     compiled = compiled_or_exit(file, config_id, places)
     plane = compiled.configuration.global_defs.plane
     of_keepalived = []
     if not offline:
         from relevo.compat.keepalived.migration_checks import changeover
-        from relevo.daemon.config.preflight import Preflight  # it loads sockets and netlink, which --offline does without
+        from relevo.daemon.config.preflight import Preflight  # imports sockets and netlink, which --offline does not need
 
         preflight = Preflight(compiled, places, file)
         preflight.look()
@@ -67,10 +71,10 @@ def check(
     for remark in *pitfalls(compiled.configuration, places, plane), *obstacles:
         remark.add_to(compiled.findings, places, file)
     findings = compiled.findings.in_order()
-    status = exit_status(findings) or (STATUS_FINDINGS if strict and findings else 0)  # without --strict, notes are no failure
+    status = exit_status(findings) or (STATUS_FINDINGS if strict and findings else 0)  # only --strict fails on notes
     notices += [*unsynchronised(compiled.configuration, plane), *unlike_keepalived(compiled.configuration)]
     notices += plain_sorry_servers(compiled.configuration)
-    for remark in notices:  # after the status: not even --strict fails for them
+    for remark in notices:  # added after the status is computed, so they never fail --strict
         remark.add_to(compiled.findings, places, file)
     findings = compiled.findings.in_order()
     if as_json or as_sarif:
@@ -86,11 +90,11 @@ def check(
 
 @click.command()
 @click.argument("file", type=PATH, default=DEFAULT_CONFIGURATION)
-@click.option("-j", "--json", "as_json", is_flag=True, help="JSON on one line instead of indented.")
-@click.option("--schema", is_flag=True, help="The JSON schema of the model, instead of a file's.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the JSON on one line instead of indented.")
+@click.option("--schema", is_flag=True, help="Print the JSON schema of the model instead of compiling a file.")
 @config_id_option
 def config(file: str, as_json: bool, schema: bool, config_id: str | None) -> None:
-    """Print the compiled model of FILE as JSON with secrets masked. Findings go to standard error."""
+    """Print the compiled configuration as JSON. Secrets are masked, and errors and warnings go to standard error."""
     if schema:
         text = json_of(msgspec.json.schema(Configuration))
         echo(text if as_json else msgspec.json.format(text))
@@ -116,7 +120,7 @@ def _summary(compiled: Compiled, findings: list[Finding]) -> str:
         for severity in Severity
         if severities[severity]
     ]
-    return f"{', '.join(contents)}: {', '.join(counts) or 'no findings'}"
+    return f"{', '.join(contents)}: {', '.join(counts) or 'no errors or warnings'}"
 
 
 def _counted(number: int, noun: str) -> str:

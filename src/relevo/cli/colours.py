@@ -1,4 +1,4 @@
-"""States in their colours, where colours are wanted."""
+"""Terminal colours for state names."""
 
 from __future__ import annotations
 
@@ -7,14 +7,16 @@ import sys
 from typing import Final
 
 _RED, _GREEN, _YELLOW, _CYAN = "31", "32", "33", "36"
-"""Foreground colours of ECMA-48 ("SGR"), as every terminal has them."""
+"""ECMA-48 (SGR) foreground colours, which every terminal supports."""
 _COLOURS: Final = {
     "MASTER": _GREEN,
     "UP": _GREEN,
+    "ACTIVE": _GREEN,
     "ANNOUNCED": _GREEN,
     "WITHHELD": _YELLOW,
     "DIFFERENT": _RED,
     "SILENT": _RED,
+    "UNREACHABLE": _RED,
     "BACKUP": _CYAN,
     "FAULT": _RED,
     "DOWN": _RED,
@@ -29,7 +31,7 @@ _COLOURS: Final = {
 
 
 def state_text(text: str) -> str:
-    """Return a state in its colour, where colours are wanted. ``echo`` prints the codes only if a text is ``styled``."""
+    """Colour a state name if the output supports it. ``echo`` passes the escape codes through only with ``styled``."""
     if os.environ.get("NO_COLOR") or not sys.stdout.isatty():  # https://no-color.org
         return text
     return f"\x1b[{_COLOURS.get(text, '0')};1m{text}\x1b[0m"

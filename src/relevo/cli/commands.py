@@ -1,9 +1,9 @@
-"""The tree of commands. A new one is a module, and a row here.
+"""The table of commands. To add a command, write a module and add a row here.
 
-The module is imported when its command is called. That is why the row repeats the first sentence of the command's help: ``relevo
---help`` lists the commands without importing their modules, which would take a second.
+A module is imported only when its command runs. Each row repeats the first sentence of the command's help, so that ``relevo
+--help`` can list the commands without importing their modules, which would take a second.
 
-``STATUSES`` in ``scripts/man_pages.py`` has the exit statuses of all commands.
+``STATUSES`` in ``scripts/man_pages.py`` lists the exit statuses of all commands.
 """
 
 from __future__ import annotations
@@ -17,37 +17,37 @@ import click
 
 from relevo import __version__
 
-# Module, function, and what the command does. The order is that of the help.
+# Module, function and summary, in the order of the help.
 COMMANDS = {
-    "run": ("relevo.cli.run", "run", "Run the daemon."),
-    "check": ("relevo.cli.check", "check", "Check a configuration file."),
-    "config": ("relevo.cli.check", "config", "Show the compiled model of a configuration file."),
-    "fmt": ("relevo.cli.fmt", "fmt", "Lay a configuration file out; its meaning and its comments stay."),
-    "pair": ("relevo.cli.pair", "pair", "Print the configuration file of the other node."),
-    "diff": ("relevo.cli.diff", "diff", "Show what two configuration files mean differently."),
-    "explain": ("relevo.cli.explain", "explain", "Say why a node, a service or a server is as it is, or what a keyword means."),
-    "digest": ("relevo.cli.digest", "digest", "Print the digests of pages, for HTTP_GET and SSL_GET."),
-    "status": ("relevo.cli.status", "status", "Show which instances are master and which servers are up."),
-    "top": ("relevo.cli.top.command", "top", "Show the servers live in the terminal."),
-    "events": ("relevo.cli.events", "events", "Show what happened, and why; follow what happens."),
-    "record": ("relevo.cli.record", "record", "Write what the node has heard and decided lately to a file."),
-    "replay": ("relevo.cli.replay", "replay", "Show what a node decided in a recording, and why."),
-    "connections": ("relevo.cli.connections", "connections", "List connections, or drop them."),
-    "trace": ("relevo.cli.trace", "trace", "Say which server a connection would get, and why."),
-    "ipvsadm": ("relevo.cli.ipvsadm", "ipvsadm", "Show and change the table of services with ipvsadm's commands."),
-    "cluster": ("relevo.cli.cluster", "cluster", "Compare the directors that work at the same time."),
-    "failover": ("relevo.cli.failover", "failover", "Hand a virtual router over to another node."),
-    "server": ("relevo.cli.server", "server", "Drain a server, take it out of service, or change its weight."),
-    "access": ("relevo.cli.access", "access", "Deny addresses and prefixes, or let them in always."),
-    "alert": ("relevo.cli.alert", "alert", "Try whether mails arrive."),
-    "sync": ("relevo.cli.sync", "sync", "Show the state of connection synchronisation."),
-    "plan": ("relevo.cli.plan", "plan", "Say what a reload would do, and what it would break."),
-    "reload": ("relevo.cli.reload", "reload", "Reload the configuration file."),
+    "run": ("relevo.cli.run", "run", "Run the daemon in the foreground."),
+    "check": ("relevo.cli.check", "check", "Validate a configuration file."),
+    "config": ("relevo.cli.check", "config", "Print the compiled configuration as JSON."),
+    "fmt": ("relevo.cli.fmt", "fmt", "Format a configuration file."),
+    "pair": ("relevo.cli.pair", "pair", "Generate or check the configuration file of the peer node."),
+    "diff": ("relevo.cli.diff", "diff", "Compare the settings of two configuration files."),
+    "explain": ("relevo.cli.explain", "explain", "Explain the state of an instance or server, or describe a keyword."),
+    "digest": ("relevo.cli.digest", "digest", "Print the MD5 digest of a URL for HTTP_GET and SSL_GET (genhash)."),
+    "status": ("relevo.cli.status", "status", "Show the node's health, VRRP instances and servers."),
+    "top": ("relevo.cli.top.command", "top", "Monitor the real servers interactively."),
+    "events": ("relevo.cli.events", "events", "Show or follow the event log."),
+    "record": ("relevo.cli.record", "record", "Save the node's recent inputs and decisions to a file."),
+    "replay": ("relevo.cli.replay", "replay", "Replay a recording and show the node's decisions."),
+    "connections": ("relevo.cli.connections", "connections", "List or drop entries of the connection table."),
+    "trace": ("relevo.cli.trace", "trace", "Show which real server would receive a connection, and why."),
+    "ipvsadm": ("relevo.cli.ipvsadm", "ipvsadm", "List or edit the virtual server table with ipvsadm's options."),
+    "cluster": ("relevo.cli.cluster", "cluster", "Compare the nodes of the cluster."),
+    "failover": ("relevo.cli.failover", "failover", "Move a VRRP instance to another node (planned failover)."),
+    "server": ("relevo.cli.server", "server", "Drain a real server, put it in maintenance or override its weight."),
+    "access": ("relevo.cli.access", "access", "Block or allow client addresses and prefixes (access control list)."),
+    "alert": ("relevo.cli.alert", "alert", "Test email and webhook alerts."),
+    "sync": ("relevo.cli.sync", "sync", "Show the state of connection sync."),
+    "plan": ("relevo.cli.plan", "plan", "Preview a reload and its impact on clients (dry run)."),
+    "reload": ("relevo.cli.reload", "reload", "Reload the configuration file, or roll back the last reload."),
     "stop": ("relevo.cli.stop", "stop", "Stop the daemon gracefully."),
-    "doctor": ("relevo.cli.doctor", "doctor", "Show which data planes work on this machine, and why others do not."),
-    "exabgp": ("relevo.cli.exabgp", "exabgp", "Pass the routes of the daemon on to ExaBGP, which runs this."),
-    "simulate": ("relevo.cli.simulate", "simulate", "Simulate failures: how long a cluster has no master, or two."),
-    "lab": ("relevo.cli.lab", "lab", "Build the cluster of configuration files on this machine, and test it."),
+    "doctor": ("relevo.cli.doctor", "doctor", "Check which data planes and features work on this host."),
+    "exabgp": ("relevo.cli.exabgp", "exabgp", "Relay the daemon's BGP routes to ExaBGP."),
+    "simulate": ("relevo.cli.simulate", "simulate", "Simulate failures and report failover and split-brain times."),
+    "lab": ("relevo.cli.lab", "lab", "Build a test cluster on this host from configuration files."),
 }
 
 
@@ -55,7 +55,7 @@ class LazyGroup(click.Group):
     """A group whose commands are imported on use."""
 
     def main(self, *arguments: Any, **options: Any) -> Any:
-        """Run a command, or answer a shell that completes one."""
+        """Run a command, or handle a shell completion request."""
         if "_RELEVO_COMPLETE" in os.environ:
             from relevo.cli import shell_completion
 
@@ -76,8 +76,8 @@ class LazyGroup(click.Group):
         return command
 
     def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:
-        """Return the command that the arguments name. A misprint gets a suggestion."""
-        # click's own suggestions, where it has any, come from `commands`, which stays empty here.
+        """Return the command that the arguments name, or fail with a suggestion for a typo."""
+        # click's own suggestions are based on `commands`, which is empty here.
         if args and args[0] not in COMMANDS and not args[0].startswith("-"):
             from difflib import get_close_matches
 
@@ -94,15 +94,15 @@ class LazyGroup(click.Group):
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
 @click.version_option(__version__, "-v", "--version", message="Relevo v%(version)s")
 def relevo() -> None:
-    """High-availability load balancing from keepalived.conf: VRRP, health checks, data planes."""
+    """Layer-4 load balancer with VRRP failover and health checks, configured by keepalived.conf."""
 
 
 def run(words: list[str]) -> None:
-    """Run the command that the words of a command line call, or say what is wrong with them."""
+    """Run a command line, or print a usage error."""
     try:
-        relevo(words, standalone_mode=False)  # standalone, click ends the process itself, after ^C with 1 instead of 130
+        relevo(words, standalone_mode=False)  # in standalone mode, click exits with 1 instead of 130 after Ctrl-C
     except click.ClickException as error:
-        if words[:1] == ["status"] and "--plugin" in words:  # the status of a wrong command, 2, would be read as critical
+        if words[:1] == ["status"] and "--plugin" in words:  # Nagios would read the usage status, 2, as CRITICAL
             from relevo.cli.nagios_plugin import unknown
 
             unknown(error.format_message())

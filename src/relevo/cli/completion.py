@@ -1,7 +1,7 @@
-"""Shell completion of the names that the running daemon knows: its instances, virtual servers and real servers.
+"""Shell completion of the running daemon's VRRP instances, virtual servers and real servers.
 
-The public functions are callbacks for click's ``shell_complete``; ``begun`` is the part of the word that is typed so far. Without
-a daemon they offer nothing, and print no message, which would disturb the line that is being edited.
+The public functions are callbacks for click's ``shell_complete``; ``begun`` is the partial word. If no daemon is running, they
+return no candidates and print no message, which would corrupt the line being edited.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from relevo.observe.service_names import is_same
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 WAIT_S: Final = 2.0
-"""Seconds that somebody who pressed the tabulator waits at the longest."""
+"""Timeout in seconds for the daemon's reply during Tab completion."""
 
 
 def instances(context: click.Context, _: click.Parameter, begun: str) -> list[str]:
@@ -34,7 +34,7 @@ def services(context: click.Context, _: click.Parameter, begun: str) -> list[str
 
 
 def servers(context: click.Context, _: click.Parameter, begun: str) -> list[str]:
-    """Complete the last of several real servers with commas between them, from the service that the command line names."""
+    """Complete the last item of a comma-separated list of real servers, within the service on the command line."""
     service = context.params.get("service") or "all"
     before, comma, last = begun.rpartition(",")
     names = _complete(context, last, lambda snapshot: _server_names(snapshot, service))
@@ -47,12 +47,12 @@ def everything(context: click.Context, _: click.Parameter, begun: str) -> list[s
 
 
 def name_or_file(context: click.Context, parameter: click.Parameter, begun: str) -> list[str] | list[CompletionItem]:
-    """Complete any name; if none begins so, leave it to the shell to complete a file."""
+    """Complete any name, and fall back to the shell's file completion if none matches."""
     return everything(context, parameter, begun) or [CompletionItem(begun, type="file")]
 
 
 def _complete(context: click.Context, begun: str, names_in: Callable[[Snapshot], Iterable[str]]) -> list[str]:
-    run_dir = context.params.get("run_dir")  # click has read the line only up to the cursor
+    run_dir = context.params.get("run_dir")  # click has parsed the line only up to the cursor
     try:
         snapshot = ask(directory_of_daemon(run_dir), schema.Status(), WAIT_S)
     except RelevoError:

@@ -1,7 +1,7 @@
 """``relevo connections``: lists or drops connections of the data plane.
 
-The daemon does the filtering, so that a large table is never sent whole. A filter has one virtual address: for a group there
-is a request for each member, and the answers are added up here.
+The daemon applies the filter, so that a large table is never sent in full. A filter holds one VIP, so a group needs one request
+per member, and the replies are merged here.
 """
 
 from __future__ import annotations
@@ -20,18 +20,20 @@ _TITLES = ("Pro", "Expires", "State", "Client", "Virtual", "Server")
 
 
 @click.command()
-@click.option("--client", type=EndType(), default=End(), help="From this client address, network or port.")
-@click.option("--virtual", type=EndType(or_group=True), default=End(), help="To this virtual address, port or group.")
-@click.option("--server", type=EndType(), default=End(), help="Forwarded to this real server.")
-@click.option("--tcp", "protocol", flag_value="TCP", help="Only TCP.")
-@click.option("--udp", "protocol", flag_value="UDP", help="Only UDP.")
-@click.option("--state", default="", metavar="STATE", help="In this state, as the list shows it.")
-@click.option("--templates/--no-templates", default=None, help="Only persistence templates, or none of them [default: both].")
-@click.option("--limit", default=10_000, show_default=True, help="Maximum number of lines; 0 for all.")
+@click.option("--client", type=EndType(), default=End(), help="Match this client address, network or port.")
+@click.option("--virtual", type=EndType(or_group=True), default=End(), help="Match this VIP, port or group.")
+@click.option("--server", type=EndType(), default=End(), help="Match this real server.")
+@click.option("--tcp", "protocol", flag_value="TCP", help="Match TCP connections only.")
+@click.option("--udp", "protocol", flag_value="UDP", help="Match UDP flows only.")
+@click.option("--state", default="", metavar="STATE", help="Match this connection state, such as ESTABLISHED.")
+@click.option(
+    "--templates/--no-templates", default=None, help="Match only persistence templates, or exclude them [default: include them]."
+)
+@click.option("--limit", default=10_000, show_default=True, help="Maximum number of connections to list; 0 for no limit.")
 @click.option("--count", is_flag=True, help="Print only the number of connections.")
-@click.option("--drop", "--end", "drop", is_flag=True, help="Drop them: later packets match no connection.")
-@click.option("--all", "everything", is_flag=True, help="With --drop and no filter: drop every connection.")
-@click.option("-j", "--json", "as_json", is_flag=True, help="As JSON.")
+@click.option("--drop", "--end", "drop", is_flag=True, help="Drop the matching connections from the table.")
+@click.option("--all", "everything", is_flag=True, help="Allow --drop without a filter, which drops every connection.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
 def connections(
     client: End,
@@ -47,9 +49,10 @@ def connections(
     as_json: bool,
     run_dir: str | None,
 ) -> None:
-    """List the connections of the data plane that match every option given, or drop them.
+    """List or drop entries of the connection table.
 
-    A persistence template is shown as a connection from port 0.
+    A connection must match all the given filters. A persistence template is shown as a connection from port 0. After --drop,
+    further packets of a dropped connection match no entry.
     """
     filters = [
         ConnectionFilter(
@@ -66,8 +69,8 @@ def connections(
         for end in virtual_ends(virtual, run_dir)
     ]
     if drop and not everything and ConnectionFilter() in filters:  # an empty filter matches all
-        raise click.UsageError("--drop without a filter would drop every connection: add --all if that is meant")
-    # To count them, one is enough: the answer says how many match, and a limit of 0 would list them all.
+        raise click.UsageError("--drop without a filter would drop every connection: add --all to confirm")
+    # The reply contains the total, so a limit of 1 is enough for counting; a limit of 0 would list everything.
     limit = 1 if count else max(0, limit)
     answers = [ask_daemon(run_dir, schema.Connections(matching, limit=limit, drop=drop)) for matching in dict.fromkeys(filters)]
     listed = [connection for answer in answers for connection in answer.connections]
@@ -86,11 +89,11 @@ def _show(answer: schema.ConnectionList, *, drop: bool, count: bool, as_json: bo
         for line in listing(answer.connections):
             echo(line)
         if answer.total > len(answer.connections):
-            echo(f"{answer.total - len(answer.connections)} more: --limit 0 shows all", err=True)
+            echo(f"{answer.total - len(answer.connections)} more not shown; use --limit 0 to list all", err=True)
 
 
 def listing(connections: list[Connection]) -> list[str]:
-    """Format connections as a table, a line each after the titles."""
+    """Format connections as a table with a header line."""
     rows = [_TITLES, *map(_row, connections)]
     widths = [max(len(row[column]) for row in rows) for column in range(len(_TITLES))]
     return ["  ".join(f"{cell:<{width}}" for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
@@ -102,6 +105,6 @@ def _row(connection: Connection) -> tuple[str, ...]:
         minutes, seconds = divmod(int(connection.expires_s), 60)
         expires = f"{minutes}:{seconds:02}"
     protocol, virtual = connection.protocol.value, str(connection.virtual)
-    if connection.mark:  # a template of a firewall mark, which has neither protocol nor address
+    if connection.mark:  # a firewall mark template has neither protocol nor address
         protocol, virtual = "-", f"mark {connection.mark}"
     return (protocol, expires, connection.state, str(connection.client), virtual, str(connection.server))

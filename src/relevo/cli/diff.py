@@ -1,4 +1,4 @@
-"""``relevo diff`` shows what two files mean differently."""
+"""``relevo diff`` compares the settings of two configuration files."""
 
 from __future__ import annotations
 
@@ -12,20 +12,23 @@ from relevo.cli.output import echo, json_of
 from relevo.observe.config_diff import differences
 
 STATUS_DIFFERENT, STATUS_TROUBLE = 1, 2
-"""As those of diff(1)."""
+"""The exit statuses of diff(1)."""
 
 
 @click.command()
-@click.argument("former", type=PATH)
-@click.argument("latter", type=PATH)
-@click.option("-j", "--json", "as_json", is_flag=True, help="Differences as JSON.")
+@click.argument("old_file", metavar="FORMER", type=PATH)
+@click.argument("new_file", metavar="LATTER", type=PATH)
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the differences as JSON.")
 @config_id_option
-def diff(former: str, latter: str, as_json: bool, config_id: str | None) -> None:
-    """Show what LATTER means differently from FORMER: comments, order and spelling do not count.
+def diff(old_file: str, new_file: str, as_json: bool, config_id: str | None) -> None:
+    """Compare the settings of two configuration files.
 
-    Exit 0 when both mean the same, 1 when they differ, 2 when a file cannot be read. Of secrets it shows only that they differ.
+    Print the changes from FORMER (the old file) to LATTER (the new file). Comments, the order of keywords and alternative
+    spellings are ignored. A changed secret is reported without its value.
+
+    Exit 0 if the files are equivalent, 1 if they differ, and 2 if a file cannot be read.
     """
-    models = [compiled_or_exit(file, config_id, status=STATUS_TROUBLE).configuration for file in (former, latter)]
+    models = [compiled_or_exit(file, config_id, status=STATUS_TROUBLE).configuration for file in (old_file, new_file)]
     different = differences(*models)
     if as_json:
         echo(json_of(different))

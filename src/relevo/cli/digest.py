@@ -1,6 +1,6 @@
-"""``relevo digest``: the MD5 of pages for the keyword ``digest`` of HTTP_GET and SSL_GET, as keepalived's genhash computes it.
+"""``relevo digest``: computes the MD5 for the ``digest`` keyword of HTTP_GET and SSL_GET, like keepalived's genhash.
 
-A page is fetched by the probe of a real check, and by no other client: so the digest is the one that the check will compare.
+The page is fetched with the health check's own probe, so the digest is exactly the one that the check will compute.
 """
 
 from __future__ import annotations
@@ -22,25 +22,33 @@ from relevo.probes.http import HttpExchange
 
 PORTS: Final = {"http": 80, "https": 443}
 ANY: Final = "0" * 32
-"""A digest that no page has. A check reads a page to its end only if it has to compare the digest."""
+"""A digest that matches no page. A check reads the whole body only if it has a digest to compare."""
 
 
 @click.command()
 @click.argument("url", nargs=-1, required=True)
-@click.option("--server", "servers", multiple=True, metavar="ADDRESS[:PORT]", help="Ask this real server, not the URL's host.")
-@click.option("--timeout", default=5.0, show_default=True, help="Seconds for each page.")
+@click.option(
+    "--server",
+    "servers",
+    multiple=True,
+    metavar="Connect to this real server instead of the URL's host; may be repeated.",
+    help="Ask this real server, not the URL's host.",
+)
+@click.option("--timeout", default=5.0, show_default=True, help="Timeout in seconds for each request.")
 def digest(url: tuple[str, ...], servers: tuple[str, ...], timeout: float) -> None:
-    """Print the MD5 of each page for the line "digest" of HTTP_GET and SSL_GET.
+    """Print the MD5 digest of a URL for HTTP_GET and SSL_GET (genhash).
 
-    It is that of the body as checks read it. Several servers have a line each, so that a differing one stands out.
-    Exit 1 if a page cannot be had.
+    The digest covers the response body as the health check reads it; use it as the value of the "digest" keyword. With several
+    --server options, one line is printed per server, so that differences are easy to see.
+
+    Exit 1 if a URL cannot be fetched.
     """
     failed = False
     for page in url:
-        for server in servers or ("",):  # without any, the host of the URL is asked
+        for server in servers or ("",):  # by default, connect to the URL's host
             md5, problem = _ask(page, server, timeout)
             if problem:
-                subject = f"{page} of {server}" if server else page
+                subject = f"{page} from {server}" if server else page
                 echo(f"relevo: {subject}: {problem}", err=True)
             if md5:
                 echo(f"{md5}  {page}  {server}" if server else f"{md5}  {page}")
@@ -50,7 +58,7 @@ def digest(url: tuple[str, ...], servers: tuple[str, ...], timeout: float) -> No
 
 
 def _ask(url: str, server: str, timeout: float) -> tuple[str, str]:
-    """Return the digest of a page, and what is wrong with it: an error page has a digest too."""
+    """Return the digest of a page and an error message. An HTTP error page has both."""
     parts = _parts(url)
     path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     port = parts.port or PORTS[parts.scheme]
@@ -58,7 +66,7 @@ def _ask(url: str, server: str, timeout: float) -> tuple[str, str]:
         target = _endpoint(server, port) if server else _resolved(parts.hostname, port)
     except (OSError, ValueError) as error:
         return "", str(getattr(error, "strerror", None) or error)
-    _, _, host_header = parts.netloc.rpartition("@")  # with the port, and without an account
+    _, _, host_header = parts.netloc.rpartition("@")  # keep the port, drop the credentials
     check = HttpCheck(
         timing=NEVER,
         connect=target,
@@ -73,27 +81,30 @@ def _ask(url: str, server: str, timeout: float) -> tuple[str, str]:
     if exchange.page is None:
         return "", str(result.reason)
     status = exchange.page.status
-    return exchange.page.digest, "" if 200 <= status <= 299 else f"this is the page of status {status}"
+    return (
+        exchange.page.digest,
+        "" if 200 <= status <= 299 else f"the server returned HTTP {status}; the digest is that of this response",
+    )
 
 
 def _parts(url: str) -> SplitResult:
-    """Return the parts of a URL; ``UsageError`` if it is none."""
-    with contextlib.suppress(ValueError):  # ``port`` raises it too, if it is no number
+    """Split a URL; raise ``UsageError`` if it is invalid."""
+    with contextlib.suppress(ValueError):  # ``port`` also raises it for a non-numeric port
         parts = urlsplit(url)
         if parts.scheme in PORTS and parts.hostname and parts.port != 0:
             return parts
-    raise click.UsageError(f"'{url}' is no URL: write http://HOST/PATH or https://HOST/PATH")
+    raise click.UsageError(f"invalid URL '{url}': expected http://HOST/PATH or https://HOST/PATH")
 
 
 def _resolved(host: str | None, port: int, flags: int = 0) -> Endpoint:
-    """Return the first address of a host; ``OSError`` if it has none."""
+    """Return the first address of a host; raise ``OSError`` if it does not resolve."""
     *_, socket_address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)[0]
     return Endpoint(str(socket_address[0]), port)
 
 
 def _endpoint(text: str, port: int) -> Endpoint:
-    """Read ADDRESS, ADDRESS:PORT or [ADDRESS]:PORT; ``OSError`` or ``ValueError`` if it is none of them."""
+    """Parse ADDRESS, ADDRESS:PORT or [ADDRESS]:PORT; raise ``OSError`` or ``ValueError`` if it is invalid."""
     is_bare_ipv6 = text.count(":") > 1 and "[" not in text
     parts = urlsplit(f"//[{text}]" if is_bare_ipv6 else f"//{text}")
-    # Numbers only: a name that has several addresses is no real server.
+    # Numeric addresses only: a host name may resolve to several real servers.
     return _resolved(parts.hostname, parts.port or port, socket.AI_NUMERICHOST)

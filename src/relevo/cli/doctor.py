@@ -1,7 +1,7 @@
-"""``relevo doctor``: what works on this machine, tried rather than looked up, and why the rest does not.
+"""``relevo doctor``: tests which features work on this host, and reports why the others do not.
 
-It needs neither a daemon nor a configuration, and tries with the rights of whoever runs it. Each function below makes the lines
-of one subject; what does not work is a line like any other, and never ends the report.
+It needs neither a daemon nor a configuration, and runs with the caller's privileges. Each function below tests one feature. A
+failure becomes a line of the report and never aborts it.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from relevo.planes.proxy import native_relay
 from relevo.planes.proxy.engine import room
 from relevo.planes.registry import lacking_here
 
-WITHOUT_FORWARDING = "ipvs needs it for NAT, not for DR and TUN; ebpf does without"
+WITHOUT_FORWARDING = "the ipvs data plane needs it for NAT, but not for DR or TUN; ebpf does not need it"
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """One line of the report: what was examined, whether it works, and what was found."""
+    """One line of the report: the feature, whether it works, and the details."""
 
     name: str
     ok: bool
@@ -38,11 +38,15 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 @click.command()
-@click.option("-j", "--json", "as_json", is_flag=True, help="JSON on one line.")
-@click.option("--load", is_flag=True, help="Also load the eBPF programs, to try the verifier; takes a second.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the report as JSON.")
+@click.option(
+    "--load", is_flag=True, help="Also load the eBPF programs to test them against the verifier (takes about a second)."
+)
 def doctor(as_json: bool, load: bool) -> None:
-    """Show what works on this machine: data planes, hooks of each interface, isolation, forwarding, namespaces. Exit 1 when
-    neither the ipvs nor the ebpf plane works.
+    """Check which data planes and features work on this host.
+
+    The report covers the data planes, the eBPF hooks of each interface, process sandboxing, IP forwarding and network namespaces.
+    Exit 1 if neither the ipvs nor the ebpf data plane is available.
     """
     ipvs_plane, ebpf_plane = _ipvs(), _ebpf(load)
     findings = [
@@ -62,12 +66,12 @@ def doctor(as_json: bool, load: bool) -> None:
         width = max(len(finding.name) for finding in findings)
         for finding in findings:
             echo(f"{'ok' if finding.ok else '--'}  {finding.name:{width}}  {finding.found}")
-    sys.exit(0 if ipvs_plane.ok or ebpf_plane.ok else 1)  # the proxy plane works everywhere, and so tells nothing
+    sys.exit(0 if ipvs_plane.ok or ebpf_plane.ok else 1)  # the proxy data plane works everywhere, so it is ignored here
 
 
 def _ipvs() -> Finding:
     obstacle = ipvs.unavailable_reason()
-    return Finding("plane ipvs", not obstacle, obstacle or "the kernel answers")
+    return Finding("plane ipvs", not obstacle, obstacle or "IPVS is available in the kernel")
 
 
 def _ebpf(load: bool) -> Finding:
@@ -75,7 +79,7 @@ def _ebpf(load: bool) -> Finding:
     if obstacle:
         return Finding("plane ebpf", ok=False, found=obstacle)
     if not load:
-        present = "BPF is allowed, library and programs are present (--load tries the verifier)"
+        present = "BPF is permitted, and the library and programs are installed (use --load to test the verifier)"
         return Finding("plane ebpf", ok=True, found=present)
     try:
         seconds = try_load()
@@ -85,29 +89,33 @@ def _ebpf(load: bool) -> Finding:
 
 
 def _proxy() -> Finding:
-    # "From here": the limit of open files is that of this shell, and the unit of systemd has another one.
-    text = f"needs nothing; started from here, it holds {room()} connections"
+    # The figure depends on this shell's open file limit; the systemd unit has a different limit.
+    text = f"always available; up to {room()} connections with this shell's open file limit"
     try:
         native_relay.load()
     except OSError as error:
-        text += f"; it relays in Python, at a lower rate, without its compiled relay: {error}"
+        text += f"; the native relay cannot be loaded, so the slower Python relay is used: {error}"
     return Finding("plane proxy", ok=True, found=text)
 
 
 def _lacking() -> list[Finding]:
-    """Return what a plane does not do on this host."""
+    """Return the features that each data plane does not support on this host."""
     names = ("ebpf", "proxy") if ipvs.unavailable_reason() else ("ipvs", "ebpf", "proxy")
     return [Finding(f"{name} here", ok=False, found=text) for name in names for text in lacking_here(name)]
 
 
 def _namespaces() -> Finding:
     obstacle = namespaces_unavailable()
-    return Finding("network namespaces", not obstacle, obstacle or "relevo lab can use them")
+    return Finding("network namespaces", not obstacle, obstacle or "available for relevo lab")
 
 
 def _isolation() -> Finding:
     lacking = sandbox.shortcomings(ROLES)
-    return Finding("isolation", not lacking, "; ".join(lacking) or "each process has its own user, files and system calls")
+    return Finding(
+        "isolation",
+        not lacking,
+        "; ".join(lacking) or "each process runs as its own user, with restricted files and system calls",
+    )
 
 
 def _forwarding() -> list[Finding]:

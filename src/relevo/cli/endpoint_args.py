@@ -1,4 +1,4 @@
-"""Ends of connections on a command line, in every spelling that an output has (``observe.service_names``)."""
+"""Parses connection endpoints on the command line, in every notation that Relevo prints (``observe.service_names``)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from relevo.observe.service_names import is_same, names_of_service, plain, serve
 
 
 class End(NamedTuple):
-    """An address or a network, and a port. What is empty, 0 or ``None`` means any."""
+    """An address or network, and a port. An empty, 0 or ``None`` field matches anything."""
 
     address: str = ""
     port: int = 0
@@ -26,7 +26,7 @@ class End(NamedTuple):
 class EndType(click.ParamType[End | str]):
     """``ADDRESS``, ``NETWORK/LENGTH``, ``ADDRESS:PORT``, ``[IPV6]:PORT`` or ``:PORT``.
 
-    With ``or_group`` a word that looks like none of these stays as it is: the daemon may know it (``virtual_ends``).
+    With ``or_group``, any other name is returned unchanged, and ``virtual_ends`` resolves it through the daemon.
     """
 
     name = "end"
@@ -35,15 +35,15 @@ class EndType(click.ParamType[End | str]):
         self._or_group = or_group
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> End | str:
-        """Return the end."""
+        """Parse an endpoint."""
         if isinstance(value, End):  # click converts the default too
             return value
-        if not value.strip():  # a script's variable that is not set: --drop would take it for "any"
-            self.fail("it is empty", param, ctx)
+        if not value.strip():  # probably an unset shell variable, which --drop must not treat as "any"
+            self.fail("the value is empty", param, ctx)
         protocol, rest = plain(server_and_service(value)[0])
         address, port = _split(rest)
         if port > 65_535:
-            self.fail(f"{port} is not a port", param, ctx)
+            self.fail(f"port {port} is out of range (0 to 65535)", param, ctx)
         try:
             ConnectionFilter(client=address).test()
             return End(address, port, Protocol(protocol.upper()) if protocol else None)
@@ -54,19 +54,19 @@ class EndType(click.ParamType[End | str]):
 
 
 def _split(value: str) -> tuple[str, int]:
-    """Return address and port. Without brackets, an address with several colons is one of IPv6, and has no port."""
+    """Return the address and port. A value with several colons and no brackets is an IPv6 address without a port."""
     parts = re.fullmatch(r"\[([^\]]*)\](?::(\d{1,6}))?", value) or re.fullmatch(r"([^:]*):(\d{1,6})", value)
     return (parts[1], int(parts[2] or 0)) if parts else (value, 0)
 
 
 def mark_of(virtual: End | str) -> int:
-    """Return the firewall mark that a name is, 0 if it is none."""
+    """Return the firewall mark in a name such as ``mark 7``, or 0."""
     mark = re.fullmatch(r"mark (\d{1,10})", plain(virtual)[1]) if isinstance(virtual, str) else None
     return int(mark[1]) if mark else 0
 
 
 def virtual_ends(virtual: End | str, run_dir: str | None) -> list[End]:
-    """Return an end itself, or those of the members of a group."""
+    """Return the endpoint itself, or the endpoints of the named group's members."""
     if isinstance(virtual, End):
         return [virtual]
     services = ask_daemon(run_dir, schema.Status()).balancer.services
@@ -74,5 +74,7 @@ def virtual_ends(virtual: End | str, run_dir: str | None) -> list[End]:
     if not members:
         raise UnknownName(f"'{virtual}' is neither ADDRESS:PORT nor the name of a virtual server")
     if any(member.mark for member in members):
-        raise click.UsageError(f"{virtual} has a firewall mark, and connections have none: name the ADDRESS:PORT of its clients")
+        raise click.UsageError(
+            f"{virtual} uses a firewall mark, which connections do not record: give the ADDRESS:PORT that its clients connect to"
+        )
     return [End(member.address, member.port, Protocol(member.protocol)) for member in members]

@@ -1,7 +1,7 @@
-"""``relevo events``: prints a node's history, and with ``--follow`` each new event.
+"""``relevo events``: prints a node's event log and, with ``--follow``, each new event.
 
-Following is long polling: a request names the number of the last event, and the daemon answers when there is a later one. Numbers
-restart with each daemon, so the request has ``started_at`` too: a new daemon then answers with all of its events.
+``--follow`` uses long polling: a request contains the number of the last event, and the daemon replies when there is a later one.
+Numbering restarts with each daemon, so the request also contains ``started_at``; a new daemon replies with all of its events.
 """
 
 from __future__ import annotations
@@ -26,28 +26,32 @@ from relevo.observe.parse_time import period
 from relevo.observe.service_names import spelled
 
 LINES: Final = 100
-"""Events that are printed unless a number or a period is given."""
+"""Default number of events to print if no time range is given."""
 WAIT_S: Final = 25.0
-"""Seconds that one question of ``--follow`` waits."""
+"""Timeout in seconds of one long-poll request."""
 RETRY_S: Final = 1.0
-"""Seconds between two attempts to reach a daemon that has ended."""
+"""Seconds between attempts to reconnect after the daemon has exited."""
 
 
 @click.command()
 @click.argument("names", nargs=-1, metavar="[NAME]...", shell_complete=completion.everything)
-@click.option("-n", "--lines", type=int, help="The last so many events; 0 for all that are kept [default: 100; all of a period].")
-@click.option("--since", default="", metavar="TIME", help="From this time on; with the events before a restart too.")
-@click.option("--until", default="", metavar="TIME", help="Up to the end of this second, minute or day.")
+@click.option(
+    "-n", "--lines", type=int, help="Show only this many recent events; 0 for all [default: 100, or all with --since or --until]."
+)
+@click.option("--since", default="", metavar="TIME", help="Show events from TIME on, including those before a daemon restart.")
+@click.option(
+    "--until", default="", metavar="TIME", help="Show events up to TIME, including the whole second, minute or day that it names."
+)
 @click.option(
     "-k",
     "--kind",
     "kinds",
     multiple=True,
     type=click.Choice([kind.value for kind in EventKind]),
-    help="Only of this kind; may be repeated.",
+    help="Show only events of this kind; may be repeated.",
 )
-@click.option("-f", "--follow", is_flag=True, help="Go on with what happens from now on, over restarts of the daemon too.")
-@click.option("-j", "--json", "as_json", is_flag=True, help="As JSON, one object a line.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new events, even across daemon restarts.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print one JSON object per event.")
 @run_dir_option
 def events(
     names: tuple[str, ...],
@@ -60,20 +64,21 @@ def events(
     as_json: bool,
     run_dir: str | None,
 ) -> None:
-    """Show what happened: transitions, checks, quorums, reloads, requests, with the reason.
+    """Show or follow the event log.
 
-    NAME is an instance, a virtual server or a real server, or a part of its name. The daemon keeps the last 2 000 events, and as
-    many as 10 000 of real servers; the journal has older ones.
+    The log contains VRRP state transitions, health check and quorum changes, reloads and operator requests, each with its reason.
+    NAME is all or part of the name of a VRRP instance, virtual server or real server. The daemon keeps the last 2,000 events,
+    plus up to 10,000 real server events; older ones are in the journal.
 
-    TIME is 3:12, yesterday, "yesterday 22:00", 2h, 2027-01-10 or 2027-01-10T03:12:00Z. All times are those of your zone (TZ).
+    TIME is 3:12, yesterday, "yesterday 22:00", 2h, 2027-01-10 or 2027-01-10T03:12:00Z. Times are in the local time zone (TZ).
     """
     try:
         period(since, until, time.time())
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     if until and follow:
-        raise click.UsageError("--follow has no end: leave out --until")
-    request = _of_period(since, until) if since or until else schema.Events(limit=0)  # all, because they are chosen by name here
+        raise click.UsageError("--follow cannot be combined with --until")
+    request = _of_period(since, until) if since or until else schema.Events(limit=0)  # fetch all: names are filtered here
     if lines is None:
         lines = 0 if since or until else LINES
     subjects = (*names, *_other_names(names, run_dir))
@@ -81,7 +86,7 @@ def events(
         concerned = [event for event in batch if concerns(event, subjects, kinds)]
         for event in concerned[-lines:]:  # [-0:] is all of them
             echo(json_of(event) if as_json else line_of(event), styled=True)
-        lines = 0  # the limit is for what the daemon has kept, not for what comes
+        lines = 0  # the limit applies only to past events
 
 
 def _of_period(since: str, until: str) -> schema.Events:
@@ -90,29 +95,29 @@ def _of_period(since: str, until: str) -> schema.Events:
 
 
 def _other_names(names: Collection[str], run_dir: str | None) -> list[str]:
-    """Return what events call the things that have these names now: a member of a group goes by its group."""
+    """Return the other names under which events refer to these objects: a group member is logged under its group's name."""
     if not names:
         return []
-    from relevo.observe.snapshot_filter import names_in_events  # most calls name nothing, and need not load it
+    from relevo.observe.snapshot_filter import names_in_events  # imported late: most calls give no name
 
     try:
         snapshot = ask_daemon(run_dir, schema.Status())
-    except ControlError:  # a worker hangs, and the events may say why
+    except ControlError:  # a worker is hung, and the events may show why
         return []
     return [alias for name in names for alias in names_in_events(snapshot, name)]
 
 
 def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterator[Sequence[Event]]:
-    """Yield the events that the daemon has kept; with ``follow`` also those that come, for ever."""
+    """Yield the stored events and, with ``follow``, new events indefinitely."""
     answer = ask_daemon(run_dir, request)
     since_at = -math.inf if request.since_at is None else request.since_at
     until_at = math.inf if request.until_at is None else request.until_at
-    last = 0  # the number of the last event that was seen
+    last = 0  # the number of the last event received
     while True:
-        # A daemon of a former release knows no periods.
+        # Older daemons ignore the time range.
         yield [event for event in answer.events if since_at <= event.at <= until_at]
         last = answer.events[-1].number if answer.events else last
-        if last:  # what follows is new, whatever the clock says by then
+        if last:  # later events are new, even if the clock is set back
             since_at = -math.inf
         if not follow:
             return
@@ -120,11 +125,11 @@ def _events(run_dir: str | None, request: schema.Events, follow: bool) -> Iterat
 
 
 def _next(run_dir: str | None, request: schema.Events) -> schema.EventList:
-    """Return the answer to a request, from the next daemon if the present one has ended."""
+    """Send a request. If the daemon has exited, retry until a new one replies."""
     try:
         return ask_daemon(run_dir, request)
     except ControlError as error:
-        echo(f"relevo: {error}: waiting for it", err=True)
+        echo(f"relevo: {error}; waiting for the daemon", err=True)
     while True:
         time.sleep(RETRY_S)
         with suppress(ControlError):

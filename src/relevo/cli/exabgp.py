@@ -1,4 +1,4 @@
-"""``relevo exabgp``: what ExaBGP runs, so that the daemon can tell it routes."""
+"""``relevo exabgp``: the ExaBGP API process that relays the daemon's routes."""
 
 from __future__ import annotations
 
@@ -13,15 +13,20 @@ from relevo.speakers.exabgp_process import relay
 
 @click.command()
 @click.option(
-    "--socket", "path", type=PATH, default=CONTROLS[RoutingDaemon.EXABGP], show_default=True, help="`control` of the bgp block."
+    "--socket",
+    "path",
+    type=PATH,
+    default=CONTROLS[RoutingDaemon.EXABGP],
+    show_default=True,
+    help="The daemon's socket; must match `control` in the bgp block.",
 )
 def exabgp(path: str) -> None:
-    """Pass routes of the running daemon on to ExaBGP, which runs this as a process of its own.
+    """Relay the daemon's BGP routes to ExaBGP. ExaBGP starts this command as an API process.
 
-    Write into exabgp.conf: process relevo { run /usr/sbin/relevo exabgp; encoder text; }
+    Add to exabgp.conf: process relevo { run /usr/sbin/relevo exabgp; encoder text; }
+    Add to each neighbor: api { processes [ relevo ]; }
 
-    In each neighbor: api { processes [ relevo ]; }
-    When the daemon ends, its routes are withdrawn.
+    When the daemon exits, its routes are withdrawn.
     """
-    with contextlib.suppress(KeyboardInterrupt, BrokenPipeError):  # ExaBGP has ended, or somebody presses ^C in its terminal
+    with contextlib.suppress(KeyboardInterrupt, BrokenPipeError):  # ExaBGP has exited, or Ctrl-C was pressed in its terminal
         relay(path)

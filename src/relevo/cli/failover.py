@@ -1,4 +1,4 @@
-"""``relevo failover``: a planned hand-over that synchronises connections first."""
+"""``relevo failover``: a planned failover, which synchronises connections first."""
 
 from __future__ import annotations
 
@@ -18,28 +18,36 @@ from relevo.observe.health import ORDERED_OUT
 
 @click.command()
 @click.argument("instance", metavar="INSTANCE|bgp", shell_complete=completion.instances)
-@click.option("--back", is_flag=True, help="End the hand-over: the higher priority takes over again.")
+@click.option(
+    "--back", is_flag=True, help="Clear the planned failover (failback): the node with the highest priority becomes master."
+)
 @run_dir_option
 def failover(instance: str, back: bool, run_dir: str | None) -> None:
-    """Hand INSTANCE over to another node: send it every connection, then let it take the addresses.
+    """Move a VRRP instance to another node (planned failover).
 
-    With bgp, the routes that lead here are marked, so that neighbours prefer other nodes, and withdrawn when no traffic comes.
+    This node sends all its connections to the peer, and then lets the peer take over the VIPs of INSTANCE. With "bgp" instead of
+    an instance, this node marks its routes so that BGP neighbours prefer other nodes, and withdraws them once traffic has
+    stopped.
 
-    Afterwards this node ignores its higher priority. It takes over again when no other node is master, or with --back. Exit 1
-    when no node takes over; this one then stays master.
+    Afterwards, this node does not preempt, even with a higher priority. It becomes master again only if no other node is master,
+    or after --back. Exit 1 if no peer takes over; this node then remains master.
     """
     ask_daemon(run_dir, schema.Failover(instance, back=back))
     if back:
-        echo("routes are announced again" if instance == "bgp" else f"priorities decide about {instance} again")
+        result = "routes are announced again" if instance == "bgp" else "the node with the highest priority becomes master"
+        echo(f"planned failover of {instance} cleared: {result}")
     else:
-        echo(f"{instance} is handed over")
+        echo(f"planned failover of {instance} completed")
         _name_orders(run_dir)
 
 
 def _name_orders(run_dir: str | None) -> None:
-    """Say which servers are out here by an order: the next master may not have it, and send them clients."""
-    with contextlib.suppress(ControlError):  # the hand-over is done, whatever this question meets
+    """Warn about servers that an override disables on this node: the new master may still send them traffic."""
+    with contextlib.suppress(ControlError):  # the failover has succeeded, even if this request fails
         servers = ask_daemon(run_dir, schema.Status()).balancer.servers
         if out := sorted({f"{server.endpoint} {server.order}" for server in servers if server.order in ORDERED_OUT}):
             named = ", ".join(out[:MAX_NAMED]) + (", …" if len(out) > MAX_NAMED else "")
-            echo(f"relevo: orders are of this node alone: {named}. Give them on the other node, if it lacks them", err=True)
+            echo(
+                f"relevo: these overrides apply only to this node: {named}; check that they are also set on the new master",
+                err=True,
+            )

@@ -1,7 +1,7 @@
-"""``relevo fmt`` lays a configuration file out.
+"""``relevo fmt`` formats a configuration file.
 
-``formatted`` works on lines, and knows nothing of their meaning. So the command compiles both texts, and writes nothing if they
-mean different things: a fault in the layout must not cost anybody a virtual server.
+``formatted`` works on lines without parsing them. The command therefore compiles the text before and after formatting, and writes
+nothing if the models differ: a formatter bug must never remove a virtual server.
 """
 
 from __future__ import annotations
@@ -26,20 +26,21 @@ from relevo.model import Configuration
 
 @click.command()
 @click.argument("file", type=PATH, default=DEFAULT_CONFIGURATION)
-@click.option("-w", "--write", is_flag=True, help="Replace FILE instead of printing it.")
-@click.option("--check", is_flag=True, help="Print nothing; exit 1 when FILE is laid out differently.")
+@click.option("-w", "--write", is_flag=True, help="Rewrite FILE in place instead of printing it.")
+@click.option("--check", is_flag=True, help="Print nothing; exit 1 if FILE is not formatted.")
 @config_id_option
 def fmt(file: str, write: bool, check: bool, config_id: str | None) -> None:
-    """Print FILE with four blanks for each open block and one blank between words. Comments and the order of lines stay.
+    """Format a configuration file.
 
-    Encoding and line ends stay too, and included files are not touched. Exit 4 when FILE cannot be read or written.
+    Print FILE with four spaces of indentation per block and one space between words. Comments, line order, encoding and line
+    endings are preserved, and included files are not changed. Exit 4 if FILE cannot be read or written.
     """
     try:
         written = read_written_configuration(file)
         text, laid_out = written.text, formatted(written.text)
         around = surroundings(file, config_id)
         if _meaning(text, file, around) != _meaning(laid_out, file, around):
-            raise ConfigurationError(f"{file}: the layout would change its meaning: nothing is written")
+            raise ConfigurationError(f"cannot format {file}: formatting would change its meaning; nothing was written")
         if check:
             sys.exit(0 if laid_out == text else 1)
         if not write:
@@ -51,6 +52,6 @@ def fmt(file: str, write: bool, check: bool, config_id: str | None) -> None:
 
 
 def _meaning(text: str, file: str, around: Surroundings) -> Configuration:
-    """Compile a text. Without ``random_seed`` the seed is 0: ``${_RANDOM}`` must draw the same numbers for both texts."""
+    """Compile a text. The seed defaults to 0, so that ``${_RANDOM}`` yields the same numbers for both texts."""
     repeatable = replace(around, random=lambda seed: around.random(seed or 0))
     return compile_text(text, file, read_included, surroundings=repeatable).configuration

@@ -9,9 +9,12 @@ import click
 from relevo.compat.ipvsadm import program
 
 
-# Every word is ipvsadm's, -h and --help too: click reads none of them.
+# click parses no arguments: all of them, including -h and --help, go to the ipvsadm parser.
 @click.command(context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": []})
 @click.argument("words", nargs=-1, type=click.UNPROCESSED)
 def ipvsadm(words: tuple[str, ...]) -> None:
-    """Do what ipvsadm 1.31 does, to the byte: commands, layouts, messages, exit statuses. ``-j`` before ``-L`` prints JSON."""
+    """List or edit the virtual server table with ipvsadm's options.
+
+    Commands, output, messages and exit statuses are identical to those of ipvsadm 1.31. Use -j before -L to print JSON.
+    """
     sys.exit(program.main([*words]))

@@ -1,11 +1,10 @@
-"""``relevo lab``: the cluster of configuration files on this machine.
+"""``relevo lab``: builds a test cluster on this host from configuration files.
 
-``up`` keeps it running for somebody who wants to look at it; ``drill`` takes it through the checks of an administrator, and ends.
-Both make the same ``Cluster``, and ``relevo.lab`` says what that consists of. Results go to standard output, progress to standard
-error.
+``up`` keeps the cluster running for manual tests; ``drill`` runs the acceptance tests on it and exits. Both create the same
+``Cluster``, which ``relevo.lab`` describes. Results go to standard output, progress to standard error.
 
-A lab has processes, namespaces and addresses on this machine, which nothing but the end of the cluster's ``with`` block removes.
-So whatever ends the command must pass through there, signals too.
+A lab creates processes, namespaces and addresses that are removed only when the cluster's ``with`` block exits. Every exit path,
+including signals, must therefore unwind that block.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 LIBRARIES: Final = ("aiosmtpd", "pyroute2", "rich")
-"""The extra ``lab`` of the distribution. They are imported on use: help, completion and the manual work without them."""
+"""The ``lab`` extra of the package. They are imported on use, so that help, completion and the manual work without them."""
 
 
 class _DefaultUp(click.Group):
@@ -59,8 +58,11 @@ class _DefaultUp(click.Group):
 
 @click.group(cls=_DefaultUp, no_args_is_help=True)
 def lab() -> None:
-    """Build the cluster of FILES (one director each) with its servers and a client. Nothing is left behind."""
-    gc.enable()  # main() turned it off, for commands that end soon
+    """Build a test cluster on this host from configuration files.
+
+    The lab runs one node per file, the real servers and a client. Everything is removed on exit.
+    """
+    gc.enable()  # main() disables it for short-lived commands
 
 
 _files = click.argument("files", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False))
@@ -69,7 +71,7 @@ _stage = click.option(
     type=click.Choice(["auto", "namespaces", "loopback"]),
     default="auto",
     show_default=True,
-    help="What the machines are made of.",
+    help="Lab backend: run the hosts in network namespaces or on loopback addresses.",
 )
 _speed_up = click.option(
     "--speed-up",
@@ -77,10 +79,15 @@ _speed_up = click.option(
     "speed_up",
     type=click.FloatRange(1, 100),
     default=1.0,
-    help="Divide delay_loop and persistence_timeout by this (--hurry is the former name).",
+    help="Divide delay_loop and persistence_timeout by this factor.",
 )
 _config_ids = click.option(
-    "-i", "--config-id", "config_ids", multiple=True, metavar="ID", help="For @ID lines: once for each file, in their order."
+    "-i",
+    "--config-id",
+    "config_ids",
+    multiple=True,
+    metavar="ID",
+    help="Configuration ID that selects @ID lines; repeat once per file, in order.",
 )
 
 
@@ -88,7 +95,7 @@ _config_ids = click.option(
 @_files
 @_stage
 @_speed_up
-@click.option("--web", is_flag=True, help="With the dashboards of the directors, for a browser on this machine.")
+@click.option("--web", is_flag=True, help="Serve each node's dashboard to a browser on this host.")
 @_config_ids
 def up(files: tuple[str, ...], stage: str, speed_up: float, web: bool, config_ids: tuple[str, ...]) -> None:
     """Start the cluster and keep it running until Ctrl-C."""
@@ -107,19 +114,19 @@ def up(files: tuple[str, ...], stage: str, speed_up: float, web: bool, config_id
         if web:
             for name, address in Dashboards(cluster.stage, cluster.topology.directors).addresses.items():
                 click.echo(f"dashboard of {name}: {address}")
-        console.print("Ctrl-C removes it.")
+        console.print("Press Ctrl-C to stop and remove the lab.")
         while not ended.is_set():
             time.sleep(1.0)
-    console.print("Removed.")
+    console.print("The lab has been removed.")
 
 
 @lab.command()
 @_files
 @_stage
 @_speed_up
-@click.option("-j", "--json", "as_json", is_flag=True, help="Outcomes as JSON.")
-@click.option("--details", is_flag=True, help="Also show the table of services and the subjects of the mails.")
-@click.option("--keep-logs", type=click.Path(file_okay=False), help="Copy the directors' logs to this folder.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the results as JSON.")
+@click.option("--details", is_flag=True, help="Also show the virtual server table and the subjects of the email alerts.")
+@click.option("--keep-logs", type=click.Path(file_okay=False), help="Copy the nodes' logs to this directory.")
 @_config_ids
 def drill(
     files: tuple[str, ...],
@@ -130,7 +137,7 @@ def drill(
     keep_logs: str | None,
     config_ids: tuple[str, ...],
 ) -> None:
-    """Run an administrator's checks on the cluster; exit 1 when one of them fails."""
+    """Run load balancing and failover tests on the cluster. Exit 1 if a test fails."""
     _require_libraries()
     console = _progress_console()
     _end_on_signals()
@@ -143,7 +150,7 @@ def drill(
             if keep_logs:
                 _keep_logs(cluster, keep_logs)
     except KeyboardInterrupt:
-        console.print("Interrupted; the lab is removed.")
+        console.print("Interrupted; the lab has been removed.")
         sys.exit(130)
     passed = sum(outcome.passed for outcome in outcomes)
     if as_json:
@@ -167,11 +174,11 @@ def _drill(cluster: Cluster, console: Console) -> Iterator[Outcome]:
 
 
 def _make_log_folder(folder: str) -> None:
-    """Make the folder before the drill: an error after it would cost its outcomes."""
+    """Create the directory before the drill, because a later error would discard the results."""
     try:
         Path(folder).mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise LabError(f"cannot keep logs in {folder}: {error.strerror}") from error
+        raise LabError(f"cannot create log directory {folder}: {error.strerror}") from error
 
 
 def _keep_logs(cluster: Cluster, folder: str) -> None:
@@ -184,12 +191,12 @@ def _show(outcomes: list[Outcome], details: bool) -> None:
     from rich.markup import escape
     from rich.table import Table
 
-    table = Table("", "step", "measured", "s", box=None, pad_edge=False, header_style="bold")
+    table = Table("", "step", "result", "seconds", box=None, pad_edge=False, header_style="bold")
     for outcome in outcomes:
         mark = "[green]ok[/]" if outcome.passed else "[red]FAILED[/]"
-        # To rich, an IPv6 address in brackets is markup.
+        # rich would parse an IPv6 address in brackets as markup.
         table.add_row(mark, escape(outcome.name), escape(outcome.measured), f"{outcome.seconds:.1f}")
-    console = Console() if sys.stdout.isatty() else Console(width=160)  # rich breaks lines after 80 characters in a file too
+    console = Console() if sys.stdout.isatty() else Console(width=160)  # rich wraps at 80 columns even when writing to a file
     console.print(table)
     for outcome in outcomes:
         if details and outcome.detail:
@@ -209,9 +216,9 @@ def _json_fields(outcome: Outcome) -> dict[str, Any]:
 def _plan_cluster(
     files: tuple[str, ...], config_ids: tuple[str, ...], stage: str, speed_up: float, console: Console, *, web: bool = False
 ) -> Cluster:
-    """Return the cluster of the files, which is not started yet, and say how it differs from real machines."""
+    """Return the cluster for these files without starting it, and print how it differs from a real deployment."""
     if len(config_ids) > len(files):
-        raise click.UsageError("there are more ids than files")
+        raise click.UsageError("there are more --config-id options than files")
     nodes: list[tuple[str, str | None]] = list(zip_longest(files, config_ids))
     for file, config_id in nodes:
         compiled = compile_file(file, config_id)
@@ -219,15 +226,15 @@ def _plan_cluster(
             if finding.severity not in (Severity.NOTE, Severity.WARNING):
                 console.print(render(finding, compiled.sources), style="red", markup=False, highlight=False)
     chosen = choose_stage(stage)
-    console.print(f"Stage: {chosen.description}.", highlight=False)
+    console.print(f"Lab backend: {chosen.description}.", highlight=False)
     if nginx() is None:
-        console.print("nginx is not installed: the web servers are Relevo's own small one.", highlight=False)
+        console.print("nginx is not installed; using Relevo's built-in web server instead.", highlight=False)
     if speed_up != 1.0:
-        console.print(f"Sped up: check intervals and persistence are divided by {speed_up:g}.", highlight=False)
+        console.print(f"Speed-up: check intervals and persistence timeouts are divided by {speed_up:g}.", highlight=False)
     own_network = chosen.name != "loopback"
     sealed = [seal(flat_text(file, config_id), own_network=own_network) for file, config_id in nodes]
     if left_out := sorted({keyword for copy in sealed for keyword in copy.left_out}):
-        console.print(f"Left out, so that nothing reaches beyond the lab: {', '.join(left_out)}.", highlight=False)
+        console.print(f"Keywords ignored to keep the lab isolated: {', '.join(left_out)}.", highlight=False)
     topology = plan([(file, compile_text(copy.text, file).configuration) for file, copy in zip(files, sealed, strict=True)])
     for director, (_, config_id), copy in zip(topology.directors, nodes, sealed, strict=True):
         director.config_id, director.text = config_id, copy.text
@@ -235,9 +242,9 @@ def _plan_cluster(
 
 
 def _require_libraries() -> None:
-    """Say what to install before anything is built, not in the middle of a drill."""
+    """Fail early if a library is missing, rather than in the middle of a drill."""
     if missing := [library for library in LIBRARIES if find_spec(library) is None]:
-        hint = "install Relevo with them, in its clone: pip install '.[lab]' (or pipx install --force, or uv tool install)"
+        hint = "in a clone of Relevo, run pip install '.[lab]' (or pipx install --force, or uv tool install)"
         raise LabError(f"the lab needs libraries that are not installed: {', '.join(missing)}", hint=hint)
 
 
@@ -248,9 +255,9 @@ def _progress_console() -> Console:
 
 
 def _end_on_signals() -> threading.Event:
-    """Handle SIGTERM and SIGHUP like Ctrl-C, so that the lab is removed; the event says that one of them came.
+    """Handle SIGTERM and SIGHUP like Ctrl-C, so that the lab is removed. Return an event that any of these signals sets.
 
-    Python drops an exception that is raised in a destructor, and then the event is all that is left of a signal.
+    Python discards an exception that is raised in a destructor; the event is then the only record of the signal.
     """
     ended = threading.Event()
 
@@ -259,7 +266,7 @@ def _end_on_signals() -> threading.Event:
         raise KeyboardInterrupt
 
     for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
-        # A script's shell has what it starts in the background ignore SIGINT: ^C is not meant for it.
+        # A non-interactive shell starts background jobs with SIGINT ignored; keep it that way.
         if number is not signal.SIGINT or signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, unwind)
     return ended

@@ -1,4 +1,4 @@
-"""How commands read a configuration file."""
+"""Loads a configuration file for a command."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from relevo.errors import ConfigurationError
 def compiled_or_exit(
     file: str, config_id: str | None, places: Places | None = None, *, status: int = STATUS_UNREADABLE
 ) -> Compiled:
-    """Compile a configuration file. One that cannot be read ends the command with ``status``."""
+    """Compile a configuration file, or exit with ``status`` if it cannot be read."""
     try:
         return compile_file(file, config_id, places)
     except ConfigurationError as error:
@@ -22,6 +22,6 @@ def compiled_or_exit(
 
 
 def exit_unreadable(error: ConfigurationError, status: int = STATUS_UNREADABLE) -> NoReturn:
-    """End the command because a file cannot be read or written."""
+    """Print the error for a file that cannot be read or written, and exit."""
     echo(f"relevo: {error}", err=True)
     sys.exit(status)

@@ -1,7 +1,7 @@
-"""The ``relevo`` program: from the words of a command line to an exit status.
+"""The entry point of the ``relevo`` command.
 
-Monitoring calls it every few seconds, and ``relevo status`` spends more time on its imports than on its work. So each command
-imports what it alone needs; ``tests/unit/cli/test_imports.py`` names the modules that a frequent one must not load.
+Monitoring systems run it every few seconds, and ``relevo status`` spends more time on imports than on its work. Each command
+therefore imports only what it needs; ``tests/unit/cli/test_imports.py`` lists the modules that frequent commands must not load.
 """
 
 from __future__ import annotations
@@ -10,16 +10,16 @@ import gc
 import os
 import sys
 
-TYPE_CHECKING = False  # typing is slow to import, and until ``main`` runs a signal ends a daemon that starts
+TYPE_CHECKING = False  # typing is slow to import, and a signal kills a starting daemon until ``main`` runs
 if TYPE_CHECKING:
     from typing import NoReturn
 
 
 def main() -> None:
-    """Run the command. An error prints a sentence and a hint, never a traceback."""
+    """Run the command. Errors are printed as a message and a hint, never as a traceback."""
     if sys.argv[1:2] == ["run"]:
         _fork_for_daemon(sys.argv[2:])
-    gc.disable()  # a command ends before it has garbage worth looking for; the lab, which lasts, enables it
+    gc.disable()  # commands are too short-lived to need it; the lab enables it again
     from relevo.cli.commands import run
     from relevo.cli.output import echo, use_any_encoding
     from relevo.errors import RelevoError
@@ -29,30 +29,30 @@ def main() -> None:
     try:
         run(words)
     except KeyboardInterrupt:
-        echo(err=True)  # the terminal has written ^C
+        echo(err=True)  # the terminal has echoed ^C
         sys.exit(130)
-    except BrokenPipeError:  # the reader has ended, as `head` does
-        os._exit(1)  # after sys.exit, Python tries to write the rest once more, complains, and ends with 120
+    except BrokenPipeError:  # the reader, such as `head`, has exited
+        os._exit(1)  # after sys.exit, Python would flush again, print an error and exit with 120
     except RelevoError as error:
         echo(f"relevo: {error}", err=True)
         if error.hint:
             echo(f"  hint: {error.hint}", err=True)
         sys.exit(1)
     except OSError as error:
-        if error.filename is not None:  # of a file, not of the output: a fault of the command, which should have expected it
+        if error.filename is not None:  # a file error, not an output error: the command should have handled it
             raise
         echo(f"relevo: cannot write the output: {error.strerror}", err=True)
         sys.exit(1)
     except SystemExit as end:
         if isinstance(end.code, int):
             _leave(end.code)
-        raise  # a text for Python to print
+        raise  # Python prints the message
 
 
 def _fork_for_daemon(words: list[str]) -> None:
-    """Fork for ``relevo run``, and return in the child, which reads the command line.
+    """Fork for ``relevo run``, and return in the child, which parses the command line.
 
-    The parent becomes the daemon, and keeps in memory whatever it has imported. So this comes before any other import.
+    The parent becomes the daemon and keeps every imported module in memory, so this must precede all other imports.
     """
     from relevo.host.processes import early_signals
 
@@ -64,7 +64,7 @@ def _fork_for_daemon(words: list[str]) -> None:
 
 
 def _take_run_folder(words: list[str]) -> None:
-    """Claim the daemon's folder at once. Its start takes seconds, and meanwhile other commands then wait instead of failing."""
+    """Lock the run directory immediately, so that other commands wait instead of failing during the seconds of start-up."""
     from relevo.errors import HostError
     from relevo.host.files.run_dir import runtime_directory, take
 
@@ -77,12 +77,12 @@ def _take_run_folder(words: list[str]) -> None:
     try:
         take(runtime_directory(run_dir))
     except (HostError, OSError):
-        pass  # ``cli.run`` says what is wrong with it
+        pass  # ``cli.run`` reports the error
 
 
 def _as_in_files(word: str) -> str:
-    """Return a word of the command line that is no UTF-8 as names in files are read. A path stays as the system has it."""
-    # Python has such bytes as halves of surrogates: those are not printable, and a request in JSON cannot have them.
+    """Decode an argument that is not valid UTF-8 in the same way as names in files. Existing paths are left unchanged."""
+    # Python represents such bytes as lone surrogates, which are neither printable nor valid in a JSON request.
     if word.isprintable() or os.path.exists(word):
         return word
     from relevo.non_utf8 import text_of
@@ -91,11 +91,11 @@ def _as_in_files(word: str) -> str:
 
 
 def _leave(status: int) -> NoReturn:
-    """End the process without freeing its memory object by object: a quarter of the time of checking 10 000 servers."""
+    """Exit without freeing objects one by one, which would take a quarter of the time of checking 10,000 servers."""
     try:
         for stream in (sys.stdout, sys.stderr):
             if stream is not None:  # closed by the caller
                 stream.flush()
     except OSError:
-        sys.exit(status)  # Python says what is wrong with the output
+        sys.exit(status)  # Python reports the output error
     os._exit(status)

@@ -1,11 +1,11 @@
-"""``relevo status --plugin``: the verdict as Nagios, Icinga and their kin read it.
+"""``relevo status --plugin``: the node's health in the plugin format of Nagios, Icinga and compatible systems.
 
 ::
 
-    RELEVO WARNING - TCP 192.0.2.80:80 lacks servers: 1 of 2 servers fail | problems=1;;;0 masters=1;;;0;1 servers_up=1;;;0;2 …
+    RELEVO WARNING - TCP 192.0.2.80:80 is degraded: … | problems=1;;;0 masters=1;;;0;1 servers_up=1;;;0;2 …
 
-The form is that of the Monitoring Plugins Development Guidelines: the exit status is the state, the first line says why, and
-performance data follow its ``|``. Everything goes to standard output, as nothing else is read.
+The format follows the Monitoring Plugins Development Guidelines: the exit status is the state, the first line gives the reason,
+and performance data follows the ``|``. Everything goes to standard output, because the monitoring system reads nothing else.
 """
 
 from __future__ import annotations
@@ -26,25 +26,25 @@ STATUS: Final = {Level.OK: 0, Level.WARNING: 1, Level.CRITICAL: 2}
 UNKNOWN: Final = 3
 MOST_PROBLEMS: Final = 10
 LONGEST_TEXT: Final = 300
-"""Characters of a problem. Agents such as NRPE cut a long output, and the performance data must come before the cut."""
+"""Maximum characters per problem. Agents such as NRPE truncate long output, and the performance data must not be lost."""
 
 
 def report(look: Callable[[], Snapshot]) -> NoReturn:
-    """Print the state of the snapshot that ``look`` returns, and end with it."""
+    """Print the health of the snapshot that ``look`` returns, and exit with the matching status."""
     try:
         snapshot = look()
         health = verdict(snapshot)
         lines, status = _lines(health, snapshot), STATUS[health.level]
     except RelevoError as error:
         unknown(f"{error} ({error.hint})" if error.hint else str(error))
-    except Exception as error:  # Python would end with 1, which is read as a warning
+    except Exception as error:  # Python would exit with 1, which means WARNING
         unknown(f"{type(error).__name__}: {error}")
     echo("\n".join(lines))
     sys.exit(status)
 
 
 def unknown(why: str) -> NoReturn:
-    """Say that the state is not known, and end so."""
+    """Print the UNKNOWN state with a reason, and exit."""
     echo(f"RELEVO UNKNOWN - {_text(why)}")
     sys.exit(UNKNOWN)
 
@@ -58,10 +58,10 @@ def _lines(health: Verdict, snapshot: Snapshot) -> list[str]:
 
 
 def _performance(health: Verdict, snapshot: Snapshot) -> str:
-    """Return ``label=value;warning;critical;least;most`` of each figure; the unit ``c`` marks a counter."""
+    """Return ``label=value;warn;crit;min;max`` for each value; the unit ``c`` marks a counter."""
     problems = f"problems={len(health.problems)};;;0"
     if not all(worker.answered for worker in snapshot.workers):
-        return problems  # its side of the snapshot is empty, and a graph would show zeros
+        return problems  # that worker's part of the snapshot is empty, so graphs would show zeros
     instances, services = snapshot.director.instances, snapshot.balancer.services
     servers = [server for service in services for server in service.real_servers]
     return " ".join(
@@ -77,6 +77,6 @@ def _performance(health: Verdict, snapshot: Snapshot) -> str:
 
 
 def _text(text: str) -> str:
-    """Return words of servers and files as one line, in which no ``|`` begins performance data."""
+    """Sanitise text from servers and files: one line, and no ``|``, which would start the performance data."""
     line = " ".join(text.replace("|", "/").split())
     return line if len(line) <= LONGEST_TEXT else f"{line[:LONGEST_TEXT]}..."

@@ -1,15 +1,17 @@
-"""Options that several commands have."""
+"""Options shared by several commands."""
 
 from __future__ import annotations
 
 import click
 
 PATH = click.Path(readable=False)
-"""Has a shell complete names of files, and checks nothing: each command has its own words for a file that it cannot use."""
+"""A path with shell completion but no validation: each command reports file errors itself."""
 
 config_id_option = click.option(
-    "-i", "--config-id", metavar="ID", help="Lines that begin with @ID count [default: the host's name up to the first dot]."
+    "-i", "--config-id", metavar="ID", help="Configuration ID that selects @ID lines [default: the short host name]."
 )
 run_dir_option = click.option(
-    "--run-dir", type=PATH, help="Folder of the control socket [default: $RELEVO_RUN_DIR, else /run/relevo or the user's]."
+    "--run-dir",
+    type=PATH,
+    help="Run directory with the control socket [default: $RELEVO_RUN_DIR, else /run/relevo or a per-user directory].",
 )

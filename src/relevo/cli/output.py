@@ -1,4 +1,4 @@
-"""What commands print: text stays text, whoever wrote it, and comes out in the terminal's encoding."""
+"""Command output: escapes control characters from any source, and uses the terminal's encoding."""
 
 from __future__ import annotations
 
@@ -13,38 +13,38 @@ import msgspec
 from relevo.non_utf8 import bytes_of, text_of, visible
 
 _IN_ASCII: Final = {"→": "->", "…": "...", "\N{REPLACEMENT CHARACTER}": "?"}
-"""What stands for our own signs where an encoding lacks them."""
+"""ASCII replacements for Relevo's own symbols, for encodings that cannot represent them."""
 _STYLE: Final = r"(\x1b\[[0-9;]*m)"
 
 
 def echo(message: object = "", *, nl: bool = True, err: bool = False, styled: bool = False) -> None:
-    """Print a message. Names, results and paths in it come from files and servers, and none may steer the terminal.
+    """Print a message with control characters escaped, because names, results and paths come from files and servers.
 
-    Bytes are printed as they are: JSON has escapes of its own. A ``styled`` text has colours, which only a terminal gets.
+    Bytes are printed unchanged, as JSON has its own escapes. The colours of a ``styled`` text are sent only to a terminal.
     """
     stream = sys.stderr if err else sys.stdout
     if stream is None:  # closed by the caller
         return
     if isinstance(message, bytes):
-        stream.flush()  # text waits in a buffer of its own, above that for bytes
+        stream.flush()  # text is buffered separately, above the byte buffer
         stream.buffer.write(message + b"\n" if nl else message)
     else:
         text = str(message)
         if styled and "\x1b" in text:
-            parts = re.split(_STYLE, text)  # text and colours in turn
+            parts = re.split(_STYLE, text)  # text and colour codes alternate
             parts[::2] = map(visible, parts[::2])
             text = "".join(parts if stream.isatty() else parts[::2])
         else:
             text = visible(text)
         stream.write(f"{text}\n" if nl else text)
-    stream.flush()  # a pipe has a large buffer, and whoever follows events waits for the line
+    stream.flush()  # a pipe is block-buffered, and `events --follow` must show each line immediately
 
 
 def json_of(value: Any) -> bytes:
-    """Return a value as JSON. Names of files may be no UTF-8, and are written as text in files is."""
+    """Encode a value as JSON. File names that are not valid UTF-8 are decoded in the same way as file contents."""
     try:
         return msgspec.json.encode(value)
-    except UnicodeEncodeError:  # rare, and looking at every text beforehand would cost every answer
+    except UnicodeEncodeError:  # rare; checking every string in advance would slow down every reply
         return msgspec.json.encode(_encodable(msgspec.to_builtins(value)))
 
 
@@ -60,7 +60,7 @@ def _encodable(value: Any) -> Any:
 
 
 def use_any_encoding() -> None:
-    """Have what the terminal's encoding lacks written in other characters: a locale without UTF-8 must not end a command."""
+    """Replace characters that the terminal cannot encode, so that a non-UTF-8 locale does not crash a command."""
     codecs.register_error("relevo", _in_other_characters)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
@@ -71,5 +71,5 @@ def _in_other_characters(error: UnicodeError) -> tuple[str, int]:
     if not isinstance(error, UnicodeEncodeError):
         raise error
     lacking = error.object[error.start : error.end]
-    # Only ASCII: Python encodes what this returns as well, and there is no second rescue.
+    # Return only ASCII: Python encodes the replacement too, and does not call the handler again.
     return "".join(_IN_ASCII.get(c) or c.encode("ascii", "backslashreplace").decode() for c in lacking), error.end

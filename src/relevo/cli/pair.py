@@ -1,4 +1,4 @@
-"""``relevo pair`` prints the other node's file, or says what does not agree in the files of both."""
+"""``relevo pair`` generates the peer's configuration file, or reports inconsistencies between the files of two nodes."""
 
 from __future__ import annotations
 
@@ -24,16 +24,19 @@ from relevo.host.files.includes import read_included
 @click.command()
 @click.argument("file", type=PATH)
 @click.argument("other", type=PATH, required=False)
-@click.option("-j", "--json", "as_json", is_flag=True, help="With OTHER: findings as JSON.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="With OTHER, print the diagnostics as JSON.")
 @config_id_option
 def pair(file: str, other: str | None, as_json: bool, config_id: str | None) -> None:
-    """Print the other node's FILE: roles, priorities and the nodes' own addresses exchanged, router_id with another number.
+    """Generate or check the configuration file of the peer node.
 
-    What only an administrator knows is reported on standard error, and so are weights that would move no address. With OTHER,
-    which is the other node's file, say what must agree in both and does not: virtual_router_id, version, authentication,
-    addresses, intervals, priorities, weights, services.
+    With FILE alone, print the peer's file: states, priorities and the nodes' own addresses are swapped, and router_id gets a
+    different number. Settings that you must review, and tracker weights that could never cause a failover, are reported on
+    standard error.
 
-    Exit 0 without findings, 4 when a file cannot be read; with OTHER 5 when something does not agree.
+    With OTHER, the peer's existing file, report settings that are inconsistent between the two files: virtual_router_id, version,
+    authentication, addresses, intervals, priorities, weights and services.
+
+    Exit 0 if there are no warnings or errors, 4 if a file cannot be read, and 5 if FILE and OTHER are inconsistent.
     """
     if other is not None:
         _compare(file, other, as_json, config_id)
@@ -45,7 +48,7 @@ def pair(file: str, other: str | None, as_json: bool, config_id: str | None) -> 
     for finding in peer.findings.in_order():
         echo(render(finding, {}) + "\n", err=True)
     if peer.lacking:
-        gain = "a crash costs 0.4 s where both nodes run Relevo, and both have this in global_defs"
+        gain = "if both nodes run Relevo, add this to global_defs on both to reduce the failover time after a crash to 0.4 s"
         echo(f"note: {gain}:\n  {peer.lacking}\n", err=True)
     echo(written.to_bytes(peer.text), nl=False)
 
@@ -62,5 +65,5 @@ def _compare(file: str, other: str, as_json: bool, config_id: str | None) -> NoR
     else:
         for finding in ordered:
             echo(render(finding, findings.sources) + "\n", err=True)
-        echo(f"{len(ordered)} finding{'s' * (len(ordered) != 1)}" if ordered else "the files agree")
+        echo(f"{len(ordered)} issue{'s' * (len(ordered) != 1)} found" if ordered else "the files are consistent")
     sys.exit(exit_status(ordered))

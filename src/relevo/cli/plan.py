@@ -1,4 +1,4 @@
-"""``relevo plan`` says what a reload would do. The daemon makes the plan, as it alone knows the present state; this prints it."""
+"""``relevo plan`` prints the dry run of a reload. The daemon computes the plan, because only it has the current state."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ from relevo.observe.plan_text import HEADINGS, counted, line_of, subjects_of
 
 @click.command()
 @click.argument("file", type=PATH, default="")
-@click.option("--former", is_flag=True, help="The plan of relevo reload --former.")
-@click.option("-j", "--json", "as_json", is_flag=True, help="The plan as JSON.")
+@click.option("--former", is_flag=True, help="Preview a rollback to the previous configuration.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the plan as JSON.")
 @run_dir_option
 def plan(file: str, former: bool, as_json: bool, run_dir: str | None) -> None:
-    """Say what a reload with FILE would do now: what clients notice, what they do not, and what nobody knows from here.
+    """Preview a reload and its impact on clients (dry run).
 
-    Without FILE: with the file of the running daemon. First come the findings of the file, then its changes, as ``relevo diff``
-    shows them, the operations in order, and what all that means. Nothing changes. A new or changed health check is asked once;
-    no script is run.
+    FILE defaults to the running daemon's configuration file. The output lists the file's errors and warnings, the changed
+    settings (as in relevo diff), the operations in order, and their impact on clients. Nothing is changed. Each new or changed
+    health check is run once, but no script is run.
 
-    Exit 0 when the reload would work, 1 when it would be refused or no daemon runs.
+    Exit 0 if the reload would succeed, and 1 if it would be rejected or no daemon is running.
     """
     if file and former:
-        raise click.UsageError("give FILE or --former, not both")
-    # The daemon has another working directory.
+        raise click.UsageError("FILE cannot be combined with --former")
+    # The daemon has a different working directory.
     reload = ask_daemon(run_dir, Plan(os.path.abspath(file) if file else "", former=former, ask_checks=True))
-    if former and reload.consequences is None:  # a daemon of a former release ignores ``former``, and plans its present file
+    if former and reload.consequences is None:  # older daemons ignore ``former`` and plan the current file
         raise keeps_no_former()
     if as_json:
         echo(json_of(reload))
@@ -44,15 +44,16 @@ def plan(file: str, former: bool, as_json: bool, run_dir: str | None) -> None:
 
 
 def keeps_no_former() -> ControlError:
-    """Return the error for ``--former`` with a daemon that does not know it."""
-    return ControlError("the daemon is of a release that keeps no former file: nothing is changed", hint="restart it")
+    """Return the error for a daemon that does not support rollback."""
+    message = "cannot roll back: the running daemon is an older release that does not keep the previous configuration"
+    return ControlError(message, hint="nothing was changed; restart the daemon to upgrade it")
 
 
 def _show(reload: ReloadPlan) -> None:
     for finding in reload.findings:
         echo(finding, err=True)
     if reload.refused:
-        echo(f"relevo: the reload would be refused: {reload.refused}", err=True)
+        echo(f"relevo: the reload would be rejected: {reload.refused}", err=True)
         return
     paragraphs = [[str(change) for change in reload.changes], [line_of(step) for step in reload.steps]]
     for certainty, heading in HEADINGS.items():

@@ -1,4 +1,4 @@
-"""``relevo record`` writes a recording of the node to a file."""
+"""``relevo record`` saves the contents of the node's flight recorder to a file."""
 
 from __future__ import annotations
 
@@ -16,31 +16,32 @@ from relevo.errors import RecordingError
 
 @click.command()
 @click.argument("file", type=PATH)
-@click.option("--force", is_flag=True, help="Replace FILE if it exists.")
+@click.option("--force", is_flag=True, help="Overwrite FILE if it exists.")
 @run_dir_option
 def record(file: str, force: bool, run_dir: str | None) -> None:
-    """Write to FILE what the node has heard lately, and what it has made of it; "-" is standard output.
+    """Save the node's recent inputs and decisions to a file.
 
-    The daemon keeps its last inputs, within a megabyte: adverts, results of checks, changes of the network. relevo replay shows
-    what a node decides with them, on any machine. FILE is text and has no secrets: stand-ins take their place.
+    The daemon's flight recorder holds up to 1 MB of recent inputs: VRRP adverts, health check results and network changes. Use
+    relevo replay, on any host, to see the decisions that follow from them. FILE is a text file in which secrets are replaced by
+    placeholders; "-" means standard output.
     """
     content = ask_daemon(run_dir, schema.Record()).content.encode()
     if file == "-":
         echo(content, nl=False)
         return
     if os.path.islink(file) or (os.path.exists(file) and not os.path.isfile(file)):  # --force would remove /dev/stdout
-        raise RecordingError(f"{file} is not a regular file", hint='"-" is standard output')
+        raise RecordingError(f"{file} is not a regular file", hint='use "-" to write to standard output')
     try:
         if force:
             Path(file).unlink(missing_ok=True)
         with open(file, "xb", opener=_private) as written:
             written.write(content)
     except FileExistsError as error:
-        raise RecordingError(f"{file} exists", hint="--force replaces it") from error
+        raise RecordingError(f"{file} already exists", hint="use --force to overwrite it") from error
     except OSError as error:
         raise RecordingError(f"cannot write {file}: {error.strerror}") from error
 
 
 def _private(path: str, flags: int) -> int:
-    """Open a file for its owner alone: it has names and addresses."""
+    """Open a file with owner-only permissions, because a recording contains names and addresses."""
     return os.open(path, flags, 0o600)

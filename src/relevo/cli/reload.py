@@ -1,4 +1,4 @@
-"""``relevo reload`` has the daemon read its file again, or go back to the former one."""
+"""``relevo reload`` makes the daemon reload its configuration file, or roll back to the previous configuration."""
 
 from __future__ import annotations
 
@@ -16,20 +16,21 @@ from relevo.observe.plan_text import line_of
 
 
 @click.command()
-@click.option("--former", is_flag=True, help="Use the configuration that was in use before the present one.")
-@click.option("-j", "--json", "as_json", is_flag=True, help="What was done as JSON.")
+@click.option("--former", is_flag=True, help="Roll back to the previous configuration.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
 def reload(former: bool, as_json: bool, run_dir: str | None) -> None:
-    """Reload the configuration file, and print its findings, what changed, and what that did.
+    """Reload the configuration file, or roll back the last reload.
 
-    The daemon refuses a file that cannot run, and changes nothing: exit 1. ``relevo plan`` says beforehand what it would do.
+    Print the file's errors and warnings, the changed settings and the operations that were applied. If the file has a fatal
+    error, the daemon rejects it and changes nothing, and the command exits 1. Use relevo plan for a dry run.
 
-    --former does not touch the file: the next reload or restart reads it again, so mend it before.
+    --former does not change the file. Fix the file before the next reload or restart, which reads it again.
     """
     try:
         reloaded = ask_daemon(run_dir, schema.ReloadFormer() if former else schema.Reload())
     except ControlError as error:
-        if former and str(error).startswith("unknown command"):  # former releases have no kind of error for it
+        if former and str(error).startswith("unknown command"):  # older daemons have no error kind for this
             raise keeps_no_former() from error
         raise
     if as_json:
@@ -48,12 +49,12 @@ def _show(reloaded: schema.Reloaded) -> None:
     for step in reloaded.steps:
         echo(line_of(step))
     if reloaded.changes is None:
-        echo("reloaded; a daemon of a former release says neither findings nor which settings changed", err=True)
+        echo("reloaded; the daemon is an older release and reports neither warnings nor changed settings", err=True)
     elif not (reloaded.changes or reloaded.steps or reloaded.problems):
         echo("nothing to do", err=True)
     for problem in reloaded.problems:
         echo(f"relevo: {problem}", err=True)
     if (back := reloaded.went_back) is not None:
         since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(back.used_at))
-        echo(f"The configuration of {since} is in use again; a copy of it is {back.copy}", err=True)
-        echo(f"{back.file} is not changed: the next reload or restart reads it, so mend it before", err=True)
+        echo(f"Rolled back to the configuration of {since}; a copy is in {back.copy}", err=True)
+        echo(f"{back.file} was not changed: fix it before the next reload or restart, which reads it again", err=True)

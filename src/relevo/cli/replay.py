@@ -1,6 +1,6 @@
-"""``relevo replay`` shows what a node decided in a recording, and whether this program decides the same.
+"""``relevo replay`` shows the decisions in a recording, and checks whether this release makes the same ones.
 
-The file may come from anybody. Whatever it has in it, the command ends within a minute and two gigabytes, and says why.
+The file is untrusted. Whatever it contains, the command is limited to one minute and 2 GB, and reports why it stopped.
 """
 
 from __future__ import annotations
@@ -43,31 +43,32 @@ MAX_MEMORY: Final = 2 << 30
 
 
 class Replayed(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A replay as JSON."""
+    """The JSON output of ``relevo replay``."""
 
     events: list[Event]
-    """What happened, oldest first."""
+    """The events, oldest first."""
     compared: int
-    """How many decisions were made again as they were recorded."""
+    """Number of recorded decisions that the replay reproduced."""
     recorded: list[Event] | None = None
-    """What was decided where the replay is different for the first time; absent if it is the same."""
+    """The recorded decisions at the first difference; absent if there is no difference."""
     replayed: list[Event] | None = None
-    """What was decided there in the replay."""
+    """The replayed decisions at the first difference."""
 
 
 @click.command()
 @click.argument("file", type=PATH)
-@click.option("-j", "--json", "as_json", is_flag=True, help="As JSON.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def replay(file: str, as_json: bool) -> None:
-    """Show what the node of a recording decided, with its reasons, and whether this program decides the same.
+    """Replay a recording and show the node's decisions.
 
-    FILE is one that relevo record has written. Nothing of it is done on this machine.
+    FILE is a recording from relevo record. The command prints each decision with its reason, and checks that this release makes
+    the same decisions. It changes nothing on this host.
 
-    Of a node that had run for longer than its recording, the first decisions are shown as they were recorded: a replay needs 75 s
-    to be where the node was. If the recording begins while the system refuses something to the node, that holds until the node is
-    started again. The last line says how many decisions it has made.
+    If the node was running before the recording began, the first decisions are shown as recorded, because the replay needs 75 s
+    of input to reach the node's state. If a system call was failing when the recording began, decisions are shown as recorded
+    until the node's next restart. The last line gives the number of reproduced decisions.
 
-    Exit 0 when the decisions are those of the recording, 1 when one differs, 4 when FILE cannot be replayed.
+    Exit 0 if all decisions match the recording, 1 if one differs, and 4 if FILE cannot be replayed.
     """
     _limit_resources()
     try:
@@ -77,10 +78,10 @@ def replay(file: str, as_json: bool) -> None:
     except RecordingError as error:
         _refuse(file, str(error), error.hint)
     except MemoryError:
-        _refuse(file, f"its replay takes more than {MAX_MEMORY >> 30} GB", "")
+        _refuse(file, f"the replay exceeded the memory limit of {MAX_MEMORY >> 30} GB", "")
     except TimeoutError:
-        _refuse(file, f"its replay takes more than {MAX_S} s", "")
-    signal.alarm(0)  # a pager keeps the output waiting for as long as somebody reads
+        _refuse(file, f"the replay exceeded the time limit of {MAX_S} s", "")
+    signal.alarm(0)  # a pager can block the output indefinitely
     _show(outcome, as_json)
     if outcome.difference is not None and release != __version__:
         echo(f"  hint: Relevo {release} wrote this recording, and Relevo {__version__} may decide differently", err=True)
@@ -88,7 +89,7 @@ def replay(file: str, as_json: bool) -> None:
 
 
 def _limit_resources() -> None:
-    """Limit the time and memory of this process: an edited file may have a timer of 0 s, or a thousand years to go through."""
+    """Limit the time and memory of this process: an edited file may contain a timer of 0 s, or span a thousand years."""
 
     def end(_: int, __: FrameType | None) -> NoReturn:
         raise TimeoutError
@@ -104,12 +105,12 @@ def _content(path: str) -> bytes:
     try:
         with open_regular(path) as file:
             if os.fstat(file.fileno()).st_size > MAX_SIZE:
-                raise RecordingError(f"it is larger than any recording, which has at most {MAX_SIZE >> 20} MB")
+                raise RecordingError(f"the file exceeds the maximum size of a recording ({MAX_SIZE >> 20} MB)")
             return file.read()
     except NotRegular:
-        raise RecordingError("it is not a file") from None
+        raise RecordingError("not a regular file") from None
     except OSError as error:
-        raise RecordingError(f"it cannot be read: {error.strerror}") from error
+        raise RecordingError(f"cannot read the file: {error.strerror}") from error
 
 
 def _refuse(file: str, reason: str, hint: str) -> NoReturn:
@@ -130,16 +131,15 @@ def _show(outcome: Outcome, as_json: bool) -> None:
     for event in events:
         echo(line_of(event), styled=True)
     if recorded is None or replayed is None:
-        echo(f"{len(events)} events; {outcome.compared} decisions were made again, all as in the recording", err=True)
+        echo(f"{len(events)} events; {outcome.compared} decisions replayed, all match the recording", err=True)
         return
-    echo("relevo: the first decision that is not as in the recording:", err=True)
+    echo("relevo: first decision that differs from the recording:", err=True)
     for side, decided in (("recorded", recorded), ("replayed", replayed)):
         for line in [line_of(event) for event in decided] or ["nothing"]:
             echo(f"  {side}: {line}", err=True)
 
 
-# Turns the moments of a replay into events, so that ``relevo replay`` prints them as ``relevo events`` does of a running node.
-#
+# -- conversion to events, so that ``relevo replay`` prints the same lines as ``relevo events``
 # A new type in ``Decision`` needs a case in ``_decided``.
 
 
@@ -154,7 +154,7 @@ class Described(NamedTuple):
 
 
 def events_of(moments: Iterable[Moment]) -> list[Event]:
-    """Return events, numbered in their order."""
+    """Convert moments to consecutively numbered events."""
     return [_event(moment, number) for number, moment in enumerate(moments, 1)]
 
 
@@ -178,7 +178,7 @@ def _described(moment: Moment) -> Described:
 
 
 def _decided(decision: Decision) -> Described:
-    """Describe a decision in the words of ``alerts.dispatch``, so that a replay can be compared with the node's own events."""
+    """Describe a decision with the wording of ``alerts.dispatch``, so that it can be compared with the node's own events."""
     match decision:
         case InstanceChanged(name=name, state=state, reason=reason):
             return Described(EventKind.INSTANCE, name, state, reason)
@@ -191,7 +191,7 @@ def _decided(decision: Decision) -> Described:
             return Described(EventKind.DIRECTOR, director, "HEARD" if heard else "SILENT", reason or "")
         case ServerChanged(service=name, server=server, up=up, check=check, reason=reason):
             state = "UP" if up else "DOWN"
-            if not decision.transition:  # one check has changed, and the server is in or out as before
+            if not decision.transition:  # one check changed, but the server's state did not
                 state = f"check {state.lower()}"
             return Described(EventKind.SERVER, name, state, check if reason is None else Reason(Why.OF, (check, reason)), server)
         case QuorumChanged(service=name, up=up, weight=weight):
@@ -202,7 +202,7 @@ def _decided(decision: Decision) -> Described:
 
 
 def _ordered(operation: Operation) -> Described:
-    """Describe an operation on the table of the data plane in the words of ``relevo plan``."""
+    """Describe an operation on the data plane table with the wording of ``relevo plan``."""
     match operation:
         case AddService(service=service):
             return Described(EventKind.SERVICE, str(service.key), Do.ADD_SERVICE.value, service.scheduler)

@@ -1,7 +1,7 @@
-"""``relevo run``: the daemon.
+"""``relevo run``: starts the daemon.
 
-This runs in a child of the process that becomes the daemon (``relevo.daemon.launch``). It reads the options and the file,
-complains, and hands over what is to be run. So the daemon has neither click nor the compiler in memory.
+This module runs in a child of the process that becomes the daemon (``relevo.daemon.launch``). It parses the options, compiles the
+file, prints the diagnostics and passes the result to its parent, so the daemon loads neither click nor the compiler.
 """
 
 from __future__ import annotations
@@ -28,10 +28,12 @@ EXIT_NO_CONFIGURATION: Final = 6
 @click.option("-f", "--file", type=PATH, default=DEFAULT_CONFIGURATION, show_default=True, help="Configuration file.")
 @run_dir_option
 @click.option(
-    "--state-dir", type=PATH, help="Folder of what is kept [default: $RELEVO_STATE_DIR, else /var/lib/relevo or the user's]."
+    "--state-dir",
+    type=PATH,
+    help="Directory for persistent state [default: $RELEVO_STATE_DIR, else /var/lib/relevo or a per-user directory].",
 )
-@click.option("-l", "--log-console", is_flag=True, help="Log to standard error, not to syslog.")
-@click.option("--strict", is_flag=True, help="Refuse to start when the file has findings.")
+@click.option("-l", "--log-console", is_flag=True, help="Log to standard error instead of syslog.")
+@click.option("--strict", is_flag=True, help="Refuse to start if the configuration has errors or warnings.")
 @config_id_option
 def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool, strict: bool, config_id: str | None) -> None:
     """Run the daemon in the foreground. SIGHUP reloads the file, SIGTERM stops gracefully."""
@@ -51,7 +53,7 @@ def run(file: str, run_dir: str | None, state_dir: str | None, log_console: bool
         file,
         runtime,
         state_directory(state_dir, runtime),
-        console=log_console or sys.stderr.isatty(),  # somebody watches
+        console=log_console or sys.stderr.isatty(),  # started interactively
         strict=strict,
         left_out=reading.left_out,
         config_id=config_id,

@@ -1,4 +1,4 @@
-"""``relevo server``: an administrator takes a server out of service, or changes its weight, without editing the file."""
+"""``relevo server``: overrides the state or weight of a real server without a change to the configuration file."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot
 POLL_S: Final = 0.5
 HALF_CLOSED: Final = ("FIN_WAIT", "CLOSE_WAIT")
 REACHING: Final = {"TCP": HALF_CLOSED, "UDP": ("UDP",)}
-"""By protocol: inactive states in which data may still come, as only one end is closed, or there is no end.
+"""Inactive states in which data can still arrive, by protocol: half-closed TCP connections, and UDP flows.
 
-In other inactive states, such as TIME_WAIT, a connection only waits for its timer, and nobody has to wait for that.
+In other inactive states, such as TIME_WAIT, a connection only waits for its timer, so ``--wait`` ignores it.
 """
 
 
@@ -35,10 +35,10 @@ In other inactive states, such as TIME_WAIT, a connection only waits for its tim
 @click.argument("server", shell_complete=completion.servers)
 @click.argument("mode", type=click.Choice([mode.value for mode in ServerMode]))
 @click.argument("weight", type=click.IntRange(0, 65_535), required=False)
-@click.option("-m", "--reason", "--message", default="", help="Why, for everybody who sees the server: at most 200 characters.")
-@click.option("--keep", is_flag=True, help="Over restarts of the daemon too, not only over reloads.")
-@click.option("--wait", is_flag=True, help="With drain, maint and weight 0: wait until no connection is left.")
-@click.option("--timeout", default=3600.0, show_default=True, help="Longest wait in seconds; exit 1 if any is left then.")
+@click.option("-m", "--reason", "--message", default="", help="Reason to show next to the server (at most 200 characters).")
+@click.option("--keep", is_flag=True, help="Keep the override across daemon restarts, not only across reloads.")
+@click.option("--wait", is_flag=True, help="After drain, maint or weight 0, wait until no connections remain.")
+@click.option("--timeout", default=3600.0, show_default=True, help="Maximum seconds for --wait; exit 1 if connections remain.")
 @run_dir_option
 def server(
     service: str,
@@ -51,62 +51,63 @@ def server(
     timeout: float,
     run_dir: str | None,
 ) -> None:
-    """Say what SERVER does in SERVICE, whatever its checks say, until it is ready again.
+    """Drain a real server, put it in maintenance or override its weight.
 
-    SERVICE is ADDRESS:PORT, a name as in the log, a group, or "all". SERVER is ADDRESS:PORT, or ADDRESS for every port; several
-    have commas between them, and if one of them is unknown, nothing is changed.
+    SERVICE is ADDRESS:PORT, a service name as in the log, a group, or "all". SERVER is ADDRESS:PORT, or ADDRESS for all ports.
+    Separate several servers with commas; if any of them is unknown, nothing is changed.
 
     \b
-    drain     no new connections; those that there are go on
-    maint     out of service
-    weight N  this weight, in place of that of the file and the checks
-    ready     what the file and the checks say
+    drain     accept no new connections, but keep the existing ones
+    maint     take the server out of service
+    weight N  use weight N instead of the configured or dynamic weight
+    ready     clear the override: the configuration and health checks apply again
 
-    Nothing is asked before. The answer says what remains: the weight in service and the open connections. An order is of this
-    node alone. Exit 1 too if the disk refuses what a restart has to know: the order counts all the same.
+    There is no confirmation prompt. The output shows the remaining weight and the open connections. An override applies only to
+    this node, and stays in effect until you set the server to ready. If it cannot be saved for a restart, it still takes effect,
+    but the command exits 1.
     """
     if (weight is not None) != (mode == ServerMode.WEIGHT):
-        raise click.UsageError("'weight' needs a number, and nothing else has one")
+        raise click.UsageError("'weight' needs a number, and the other modes take none")
     request = schema.Server(service, server, ServerMode(mode), weight or 0, keep, reason)
     answer = ask_daemon(run_dir, request)
     orders = answer.servers
     for order in orders:
         echo(f"{order.server} of {order.service}: {order}")
     if answer.not_kept:
-        echo(f"relevo: not kept: {answer.not_kept}", err=True)
-        echo("  the order is in force now, and a restart would undo it; it is written as soon as the disk takes it", err=True)
+        echo(f"relevo: cannot save the change: {answer.not_kept}", err=True)
+        echo("  the change is in effect, but a restart would undo it; the daemon keeps trying to save it", err=True)
     _say_what_remains(run_dir, orders, takes_away=mode != ServerMode.READY)
     if wait and (mode in (ServerMode.DRAIN, ServerMode.MAINT) or weight == 0):
         _wait(run_dir, orders, timeout)
     elif wait:
-        echo("relevo: --wait has no effect: the server goes on getting connections", err=True)
+        echo("relevo: --wait has no effect, because the server still receives new connections", err=True)
     if answer.not_kept:
         sys.exit(1)
 
 
 def _say_what_remains(run_dir: str | None, orders: list[ServerOrder], *, takes_away: bool) -> None:
-    """Print what the services have left. The orders are in force already, so an error here does not fail the command."""
+    """Print the remaining capacity of the services. The overrides are already in effect, so an error here is not fatal."""
     try:
         snapshot = ask_daemon(run_dir, schema.Status())
     except ControlError as error:
-        echo(f"relevo: what remains is not known: {error}", err=True)
+        echo(f"relevo: cannot determine the remaining capacity: {error}", err=True)
         return
     for service in remaining(snapshot, orders) if takes_away else ():
         echo(service)
         if service.weight < service.quorum:
-            sorry = ": the sorry server answers" if service.uses_sorry_server else ""
+            sorry = "; traffic goes to the sorry server" if service.uses_sorry_server else ""
             echo(f"relevo: {service.service} is below its quorum{sorry}", err=True)
-    # A master does not hear its backups: whoever has a virtual router, or announces routes, is taken to have other nodes.
+    # A master receives no adverts from its backups, so any node with a VRRP instance or BGP routes is assumed to have peers.
     if snapshot.director.instances or snapshot.bgp.routes or snapshot.balancer.directors:
-        echo("relevo: this order is of this node alone: give it on the other directors too", err=True)
+        echo("relevo: applied on this node only; run the same command on its peers", err=True)
 
 
 def _wait(run_dir: str | None, orders: list[ServerOrder], timeout: float) -> None:
-    """Wait until the servers of these orders are known to have no connection, and say how many are left."""
+    """Wait until these servers are known to have no connections, and print the remaining number whenever it changes."""
     deadline, shown = time.monotonic() + timeout, ""
     while True:
         count = _connections(run_dir, orders)
-        left = "not known how many connections are left" if count is None else f"{counted(count, 'connection')} left"
+        left = "the number of remaining connections is unknown" if count is None else f"{counted(count, 'connection')} left"
         if count == 0 or time.monotonic() >= deadline:
             break
         if left != shown:
@@ -119,20 +120,20 @@ def _wait(run_dir: str | None, orders: list[ServerOrder], timeout: float) -> Non
 
 
 def _connections(run_dir: str | None, orders: list[ServerOrder]) -> int | None:
-    """Return how many connections can still reach the servers of these orders; ``None`` if that is not known."""
+    """Return the number of connections that can still reach these servers, or ``None`` if it is unknown."""
     snapshot = ask_daemon(run_dir, schema.Status())
-    # A balancer that does not answer, or cannot read its plane, shows no servers or zeros.
+    # If the balancer process does not respond or cannot read the data plane, the snapshot has no servers or only zeros.
     if snapshot.balancer.plane_error or any(worker.role == "balancer" and not worker.answered for worker in snapshot.workers):
         return None
     servers = list(ordered(snapshot, orders))
     if active := sum(server.active for _, server in servers):
         return active
-    # Only at the end: to count the inactive ones that matter, the data plane goes through its whole table.
+    # Checked last, because counting the relevant inactive connections scans the whole table.
     return sum(_reaching(run_dir, service, server) for service, server in servers if server.inactive)
 
 
 def _reaching(run_dir: str | None, service: ServiceSnapshot, server: ServerSnapshot) -> int:
-    """Return how many connections of a service to a server are in one of ``REACHING``."""
+    """Return the number of connections from a service to a server that are in a ``REACHING`` state."""
     matching = ConnectionFilter(
         virtual="" if service.mark else service.address,
         virtual_port=service.port,
@@ -140,7 +141,7 @@ def _reaching(run_dir: str | None, service: ServiceSnapshot, server: ServerSnaps
         server_port=server.port,
         templates=False,
     )
-    # DNS has two services at one address and port, and each must count its own. A mark is for both protocols.
+    # DNS has a TCP and a UDP service on the same address and port; count them separately. A firewall mark covers both.
     states = (*HALF_CLOSED, "UDP") if service.mark else REACHING.get(service.protocol, ())
     requests = (schema.Connections(msgspec.structs.replace(matching, state=state), limit=1) for state in states)
     return sum(ask_daemon(run_dir, request).total for request in requests)

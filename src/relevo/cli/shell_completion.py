@@ -1,7 +1,7 @@
-"""Completion in bash and fish, whose support in click takes addresses apart. This module is loaded only when a shell asks.
+"""Completion for bash and fish, because click's own support splits addresses. It is imported only for completion requests.
 
-bash splits its words at colons (``COMP_WORDBREAKS``), so that ``192.0.2.80:80`` is three of them, and replaces only the last.
-Here the line itself is read, and the shell gets what follows the last colon.
+bash splits words at colons (``COMP_WORDBREAKS``), so ``192.0.2.80:80`` is three words, of which it replaces only the last. This
+module parses the line itself, and returns only the text after the last colon.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from typing import Final
 from click.shell_completion import BashComplete, CompletionItem, FishComplete, add_completion_class
 
 _PIECE: Final = re.compile(r"""\\.?|'[^']*'|"(?:\\.|[^"\\])*"|['"].*|.""", re.DOTALL)
-"""A character, with its backslash if it has one, or a quotation, which may be open at the end of the line."""
+"""One character, with its backslash if any, or a quoted string, which may be unterminated at the end of the line."""
 _SPECIAL: Final = re.compile(r"[^\w./:,@%+=\[\]-]")
-"""What needs a backslash. The brackets of an IPv6 address do not: a pattern that matches no file stays as it is."""
+"""Characters that need a backslash. The brackets of an IPv6 address do not: a glob that matches no file is left as it is."""
 
 
 class Bash(BashComplete):
-    """Splits the line up to the cursor into words by itself. click calls ``get_completion_args``, then ``format_completion``."""
+    """Splits the line up to the cursor into words. click calls ``get_completion_args``, then ``format_completion``."""
 
     source_template = """\
 %(complete_func)s() {
@@ -43,7 +43,7 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
 
     def get_completion_args(self) -> tuple[list[str], str]:
         """Return the complete arguments before the cursor, and the word that is being typed."""
-        if "COMP_LINE" not in os.environ:  # a shell that still has the function of a former release
+        if "COMP_LINE" not in os.environ:  # the shell still has the completion function of an older release
             return super().get_completion_args()
         breaks = set(os.environ.get("COMP_WORDBREAKS", "")) & set(":=,")
         words = [""]
@@ -60,7 +60,7 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
         return words[1:-1], words[-1]
 
     def _unquoted(self, piece: str, word_so_far: str) -> str:
-        """Return a piece without its quotes or its backslash. After an open quote, bash replaces only the quoted text."""
+        """Remove the quotes or the backslash from a piece. After an open quote, bash replaces only the quoted text."""
         try:
             return "".join(shlex.split(piece))
         except ValueError:  # the line ends within quotes, or after a backslash
@@ -70,14 +70,14 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
             return piece[1:]
 
     def format_completion(self, item: CompletionItem) -> str:
-        """Return the kind of an item, and the text that bash puts into the line."""
+        """Return the type of an item and the text that bash inserts."""
         text = str(item.value).removeprefix(self._kept)
         escaped = text if self._quoted or "COMP_LINE" not in os.environ else _SPECIAL.sub(r"\\\g<0>", text)
         return f"{item.type},{escaped}"
 
 
 class Fish(FishComplete):
-    """Keeps the commas between several servers."""
+    """Preserves the commas in a list of servers."""
 
     source_template = FishComplete.source_template.replace('string split ","', 'string split --max 1 ","')
 

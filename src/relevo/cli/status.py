@@ -1,18 +1,18 @@
-"""``relevo status``: whether all is well, and the state of everything.
+"""``relevo status``: the node's health, followed by the state of all instances and services.
 
 ::
 
     1 problem: 1 warning
-    WARNING TCP 192.0.2.80:80 lacks servers: 1 of 2 servers fail: 10.0.0.2:80 TCP_CHECK: connection refused, for 2.0 s
+    WARNING TCP 192.0.2.80:80 is degraded: …
       relevo explain 192.0.2.80:80
 
     Relevo 0.2.0 [lb1] pid 812, up 1 min 40 s, /etc/keepalived/keepalived.conf
 
-    VI_1: MASTER for 1 min 0 s: started
-      eth0 vrid 51 VRRPv2 priority 150 every 1 s; own address 192.0.2.1
-      …
+    VI_1: MASTER for 1 min 0 s (last transition: started)
+      eth0 vrid 51 VRRPv2 priority 150 advert_int 1 s; local address 192.0.2.1
+    …
 
-People read these lines, and they may change; programs take ``--json``, and the exit status.
+This text is for people and may change. Programs should use ``--json`` and the exit status.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from relevo.model.service_table import ShieldState
 from relevo.observe.drop_reasons import MEANINGS
 from relevo.observe.explain import MAX_NAMED, explain, remarks, span, state_of_server
 from relevo.observe.health import verdict
+from relevo.observe.plan_text import counted
 from relevo.observe.service_names import all_names, similar, title
 from relevo.observe.snapshot import (
     BalancerSnapshot,
@@ -54,27 +55,25 @@ from relevo.observe.snapshot import (
 from relevo.observe.snapshot_filter import select
 
 LATE_S: Final = 0.1
-"""Lateness of checks that is worth a line."""
+"""Health check start delay, in seconds, above which a line is printed."""
 MIN_RANGE: Final = 4
-"""So many ports in a row of one group are shown as one service."""
+"""Minimum number of consecutive ports of a group that are shown as one service."""
 WAITING: Final = {
     "nopreempt": "nopreempt",
-    "handed_over": "it was handed over; relevo failover --back ends that",
-    "data_plane": "its data plane is not ready",
+    "handed_over": "planned failover; clear it with relevo failover --back",
+    "data_plane": "the data plane is not ready",
     "connections": "connections are not in sync with the master",
     "preempt_delay": "preempt_delay",
 }
-"""Why a backup lets a master of lower priority be, by ``InstanceSnapshot.waiting``."""
+"""Reasons why a backup does not preempt a lower-priority master, by ``InstanceSnapshot.waiting``."""
 
 
 @click.command()
-@click.option("-j", "--json", "as_json", is_flag=True, help="The whole snapshot as JSON.")
-@click.option("-L", "--listing", is_flag=True, help="The table of services as ipvsadm -L -n prints it.")
-@click.option("-p", "--problems", is_flag=True, help="Only what is wrong.")
-@click.option("-a", "--all", "everything", is_flag=True, help="Everything, also where it does not fit the terminal.")
-@click.option(
-    "--plugin", is_flag=True, help="For Nagios, Icinga and their kin: a line with performance data, and their statuses."
-)
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the full snapshot as JSON.")
+@click.option("-L", "--listing", is_flag=True, help="Print the virtual server table in the format of ipvsadm -L -n.")
+@click.option("-p", "--problems", is_flag=True, help="Show only the problems.")
+@click.option("-a", "--all", "everything", is_flag=True, help="Show all details, even if they do not fit in the terminal.")
+@click.option("--plugin", is_flag=True, help="Act as a Nagios or Icinga plugin, with performance data and plugin exit statuses.")
 @click.argument("name", nargs=-1, shell_complete=completion.everything)
 @run_dir_option
 def status(
@@ -87,22 +86,22 @@ def status(
     plugin: bool,
     run_dir: str | None,
 ) -> None:
-    """Say whether all is well, then show every VRRP instance with its state, and every service with its servers.
+    """Show the node's health, VRRP instances and servers.
 
-    NAME is that of an instance, a virtual server or a real server, or a part of it: only that is shown.
+    With NAME, which is all or part of the name of a VRRP instance, virtual server or real server, show only the matching objects.
 
-    Exit 0 if all is well, 3 with warnings, 4 when clients feel it, and 1 if the daemon does not answer, or has nothing of that
-    name. With --json or --listing exit 0 whenever it answers.
+    Exit 0 if all is well, 3 on warnings, 4 on critical problems that affect clients, and 1 if the daemon does not respond or NAME
+    is unknown. With --json or --listing, exit 0 whenever the daemon responds; use --json for a liveness probe.
 
-    With --plugin exit 0 if all is well, 1 with warnings, 2 when clients feel it, and 3 whenever that is not known.
+    With --plugin, exit 0 for OK, 1 for WARNING, 2 for CRITICAL and 3 for UNKNOWN.
     """
-    subject = " ".join(name) if name else None  # "mark 7" and "TCP 192.0.2.80:80" are names, and nobody quotes them
+    subject = " ".join(name) if name else None  # names such as "mark 7" and "TCP 192.0.2.80:80" are usually not quoted
     if plugin:
         if as_json or listing:
-            unknown("--plugin has a form of its own: leave out --json and --listing")
+            unknown("--plugin cannot be combined with --json or --listing")
         report(lambda: _selected(ask_daemon(run_dir, schema.Status()), subject))
     if listing:
-        from relevo.compat.ipvsadm.program import listing_of  # it loads netlink, subprocess and the planes
+        from relevo.compat.ipvsadm.program import listing_of  # imports netlink, subprocess and the data planes
 
         echo(listing_of(directory_of_daemon(run_dir)), nl=False)
         return
@@ -110,14 +109,14 @@ def status(
     snapshot = _selected(whole, subject)
     if as_json:
         echo(json_of(snapshot))
-        return  # with 0: whoever reads the snapshot judges for himself
+        return  # --json always exits 0; the caller evaluates the health fields
     health = verdict(snapshot)
     lines = verdict_lines(health, snapshot.taken_at, None if problems else MAX_PROBLEMS)
     if name and not health.problems and (others := len(verdict(whole).problems)):
-        lines = [f"no problem with {subject}, but {others} elsewhere: relevo status --problems"]
+        lines = [f"no problems with {subject}, but {others} elsewhere; see relevo status --problems"]
     if not problems:
         details = _node_lines(snapshot, len(lines), everything) if subject is None else _subject_lines(snapshot, subject)
-        lines += ["", *details] if details and details[0] else details  # one blank line, which they may begin with
+        lines += ["", *details] if details and details[0] else details  # exactly one blank line; the details may begin with one
     echo("\n".join(lines), styled=True)
     sys.exit(STATUS[health.level])
 
@@ -126,23 +125,23 @@ def _selected(snapshot: Snapshot, subject: str | None) -> Snapshot:
     selected = snapshot if subject is None else select(snapshot, subject)
     if selected is None:
         near = similar(str(subject), all_names(snapshot))
-        raise ControlError(f"nothing is called {subject}", hint=f"did you mean {', '.join(near)}?" if near else "")
+        raise ControlError(f"no instance or server matches '{subject}'", hint=f"did you mean {', '.join(near)}?" if near else "")
     return selected
 
 
 def _node_lines(snapshot: Snapshot, verdict_height: int, everything: bool) -> list[str]:
-    """Format the whole node; in short if the verdict above would scroll out of the terminal."""
+    """Format the whole node, or only a summary if the health lines would scroll out of the terminal."""
     lines = _daemon_lines(snapshot) + _state_lines(snapshot)
     if everything or not sys.stdout.isatty():
         return lines
-    from shutil import get_terminal_size  # it brings three compression libraries with it
+    from shutil import get_terminal_size  # shutil imports three compression libraries
 
     room = get_terminal_size().lines - verdict_height - 2  # a blank line, and the shell's prompt
     return lines if len(lines) <= room else summary_lines(snapshot)
 
 
 def _subject_lines(snapshot: Snapshot, subject: str) -> list[str]:
-    """Format a selection. What has no lines of its own, such as another director, gets those of ``relevo explain``."""
+    """Format a selection. Objects without status lines, such as a peer, get the lines of ``relevo explain``."""
     if lines := _state_lines(snapshot):
         return lines
     return [f"{heading}: {sentence}" for heading, sentences in explain(snapshot, subject) for sentence in sentences]
@@ -155,16 +154,16 @@ def _daemon_lines(snapshot: Snapshot) -> list[str]:
         f"up {span(now - snapshot.started_at)}, {snapshot.file}"
     ]
     if snapshot.reload_error:
-        lines.append(f"  last reload refused: {snapshot.reload_error}")
+        lines.append(f"  last reload rejected: {snapshot.reload_error}")
     for worker in snapshot.workers:
         if not worker.answered:
-            lines.append(f"  {worker.role} worker {worker.pid} does not answer")
+            lines.append(f"  {worker.role} worker (pid {worker.pid}) is not responding")
         elif worker.restarts:
             lines.append(f"  {worker.role} worker was restarted {worker.restarts} times, last {span(now - worker.since_at)} ago")
     if snapshot.mail.waiting or snapshot.mail.last_error:
-        lines.append(f"  {snapshot.mail.waiting} mails waiting: {snapshot.mail.last_error}")
+        lines.append(f"  {snapshot.mail.waiting} emails queued: {snapshot.mail.last_error}")
     if snapshot.webhook.waiting or snapshot.webhook.last_error:
-        lines.append(f"  {snapshot.webhook.waiting} alerts waiting for the webhook: {snapshot.webhook.last_error}")
+        lines.append(f"  {snapshot.webhook.waiting} webhook alerts queued: {snapshot.webhook.last_error}")
     return lines
 
 
@@ -178,7 +177,7 @@ def _state_lines(snapshot: Snapshot) -> list[str]:
         lines.append(f"group {group.name}: {state_text(group.state)} ({' '.join(group.members)})")
     for session in snapshot.director.sessions:
         since = f"{state_text(session.state)} for {span(now - session.since_at)}: {session.reason}"
-        lines.append(f"bfd {session.name}: {session.neighbour} {since}; noticed within {session.detection_s:.3g} s")
+        lines.append(f"bfd {session.name}: {session.neighbour} {since}; detection time {session.detection_s:.3g} s")
     lines += [*_bgp_lines(snapshot.bgp, now), *_source_lines(snapshot.sources, now)]
     if snapshot.balancer.services and snapshot.balancer.plane:
         lines += _plane_lines(snapshot.balancer)
@@ -186,30 +185,30 @@ def _state_lines(snapshot: Snapshot) -> list[str]:
         lines += ["", *_service_lines(service, last_port, now)]
     if others := snapshot.balancer.other_services:
         more = f" and {len(others) - MAX_NAMED} more" if len(others) > MAX_NAMED else ""
-        lines += ["", f"{', '.join(others[:MAX_NAMED])}{more}: in the data plane, not in the file: relevo ipvsadm -L -n"]
+        lines += ["", f"{', '.join(others[:MAX_NAMED])}{more}: in the data plane but not configured; see relevo ipvsadm -L -n"]
     return lines
 
 
 def _instance_lines(instance: InstanceSnapshot, now: float) -> list[str]:
     if instance.state == "MASTER":
-        master = f"own address {instance.own_address}"
+        master = f"local address {instance.own_address}"
     elif instance.master_address:
         hardware = f", {instance.master_hardware_address}" if instance.master_hardware_address else ""
         master = f"master is {instance.master_address} (priority {instance.master_priority}{hardware})"
     else:
         master = "no master known yet"
     lines = [
-        f"{instance.name}: {state_text(instance.state)} for {span(now - instance.since_at)}: {instance.reason}",
+        f"{instance.name}: {state_text(instance.state)} for {span(now - instance.since_at)} (last transition: {instance.reason})",
         f"  {instance.interface or '-'} vrid {instance.virtual_router_id} VRRPv{instance.version} priority {instance.priority}"
-        f" every {instance.advert_interval_s:g} s; {master}",
-        f"  addresses {' '.join(instance.addresses) or '-'}; "
+        f" advert_int {instance.advert_interval_s:g} s; {master}",
+        f"  VIPs {' '.join(instance.addresses) or '-'}; "
         f"adverts sent {instance.adverts_sent}, received {instance.adverts_received}",
     ]
     if instance.took_over_at is not None and instance.took_over != instance.why:
-        lines.append(f"  last took over {span(now - instance.took_over_at)} ago: {instance.took_over}")
+        lines.append(f"  last takeover {span(now - instance.took_over_at)} ago: {instance.took_over}")
     lines += _tracker_lines(instance)
     if instance.waiting:
-        lines.append(f"  does not take over yet: {WAITING.get(instance.waiting, instance.waiting)}")
+        lines.append(f"  not preempting: {WAITING.get(instance.waiting, instance.waiting)}")
     if instance.refused:
         lines.append("  adverts dropped: " + ", ".join(f"{count} {reason}" for reason, count in instance.refused.items()))
     return lines
@@ -220,7 +219,7 @@ def _tracker_lines(instance: InstanceSnapshot) -> list[str]:
     parts = [f"{tracker.contribution:+d} {tracker.name}" for tracker in instance.trackers if tracker.contribution]
     lines = [f"  priority {instance.priority} = {' '.join([str(instance.base_priority), *parts])}"] if parts else []
     if instance.is_last_resort:
-        lines = [f"  priority {instance.priority} instead of {instance.base_priority} while something fails here"]
+        lines = [f"  priority {instance.priority} instead of {instance.base_priority} because of a local failure"]
     for tracker in instance.trackers:
         weight = f" weight {tracker.weight}" if tracker.weight else ""
         reverse = " reverse" if tracker.reverse else ""
@@ -231,9 +230,9 @@ def _tracker_lines(instance: InstanceSnapshot) -> list[str]:
 
 def _tracker_state(tracker: TrackerSnapshot) -> str:
     if tracker.value is None:
-        return "unknown, not counted"
+        return "unknown, ignored"
     if tracker.kind == "file":
-        return f"number {tracker.value}"
+        return f"value {tracker.value}"
     return "up" if tracker.value else "down"
 
 
@@ -241,19 +240,19 @@ def _bgp_lines(bgp: BgpSnapshot, now: float) -> list[str]:
     if not bgp.routes:
         return []
     connected = sum(bgp.neighbours.values())
-    lines = ["", f"bgp by {bgp.daemon}: {connected} of {len(bgp.neighbours)} neighbours connected"]
+    lines = ["", f"bgp via {bgp.daemon}: {connected} of {len(bgp.neighbours)} neighbours connected"]
     if bgp.error:
         lines.append(f"  {bgp.error}")
     for route in bgp.routes:
         state = state_text("ANNOUNCED" if route.announced else "WITHHELD")
-        detail = f"to {' '.join(route.neighbours) or 'nobody yet'}" if route.announced else route.detail
+        detail = f"to {' '.join(route.neighbours) or 'no neighbour yet'}" if route.announced else route.detail
         lines.append(f"  {route.prefix}: {state} for {span(now - route.since_at)}: {detail}")
     return lines
 
 
 def _source_lines(sources: Iterable[SourceSnapshot], now: float) -> Iterator[str]:
     for source in sources:
-        since = f", for {span(now - source.changed_at)}" if source.changed_at is not None else ""
+        since = f", unchanged for {span(now - source.changed_at)}" if source.changed_at is not None else ""
         problem = f"; {source.problem}" if source.problem else ""
         yield f"{source.service}: {source.servers} servers from {source.source}{since}{problem}"
 
@@ -263,20 +262,20 @@ def _plane_lines(balancer: BalancerSnapshot) -> list[str]:
     if balancer.plane_error:
         lines.append(f"  {balancer.plane_error}")
     if balancer.check_lateness_s > LATE_S:
-        lines.append(f"  checks begin late, up to {balancer.check_lateness_s:.1f} s: this machine has too much to do")
+        lines.append(f"  health checks start up to {balancer.check_lateness_s:.1f} s late: this host is overloaded")
     lines += [f"  {attachment}" for attachment in balancer.plane_attachments]
-    lines += [f"  not here: {message}" for message in balancer.plane_lacks]
+    lines += [f"  unavailable on this host: {message}" for message in balancer.plane_lacks]
     if balancer.denied or balancer.allowed:
         lines.append(f"  access: {balancer.denied} prefixes denied, {balancer.allowed} always allowed")
-    # A packet that is passed on to the kernel is not lost: most of them are no business of the plane.
+    # Packets passed to the kernel are not lost, and most of them are unrelated to load balancing.
     for reason, count in balancer.packets.items():
         if not reason.startswith("pass_"):
-            lines.append(f"  {reason.replace('_', ' ')} {count}" + (f": {MEANINGS[reason]}" if reason in MEANINGS else ""))
+            lines.append(f"  {reason}: {counted(count, 'packet')}" + (f" ({MEANINGS[reason]})" if reason in MEANINGS else ""))
     return lines
 
 
 def _ranges(services: Iterable[ServiceSnapshot]) -> Iterator[tuple[ServiceSnapshot, int]]:
-    """Yield each service with its last port. Consecutive ports of a group that look alike are merged into one service."""
+    """Yield each service with its last port. Consecutive ports of a group with identical state are merged into one service."""
     for _, numbered in groupby(enumerate(services), lambda pair: _range_key(*pair)):
         run = [service for _, service in numbered]
         if len(run) < MIN_RANGE:
@@ -294,7 +293,7 @@ def _summed(ports: tuple[ServerSnapshot, ...]) -> ServerSnapshot:
 
 
 def _range_key(index: int, service: ServiceSnapshot) -> tuple[object, ...]:
-    """Return what the services of a range have in common. Port minus index is the same as long as ports are consecutive."""
+    """Return the key shared by the services of a range. Port minus index is constant while the ports are consecutive."""
     servers = [(server.address, server.in_plane, server.weight) for server in service.servers]
     return service.name, service.address, service.port - index, service.listening, service.shield, servers
 
@@ -306,10 +305,12 @@ def _service_lines(service: ServiceSnapshot, last_port: int, now: float) -> list
     head = f"{title(service)}{further}{group} {service.scheduler}{persistent}: "
     without_quorum = "SORRY SERVER" if service.uses_sorry_server else "DOWN"
     state = "UP" if service.up else without_quorum
-    head += f"{state_text(state)} for {span(now - service.since_at)}, weight {service.live_weight} of quorum {service.quorum}"
+    servers = f"{sum(server.up for server in service.real_servers)}/{len(service.real_servers)} servers up"
+    head += f"{state_text(state)} for {span(now - service.since_at)}, {servers}"
+    head += f" (weight {service.live_weight}, quorum {service.quorum})"
     lines = [head]
     if service.waits:
-        lines.append("  takes no connections yet: it waits for the first results of its checks")
+        lines.append("  not accepting connections yet: waiting for the first health check results")
     if service.listening:
         lines.append(f"  not listening: {service.listening}")
     if service.shield is not None:
@@ -320,27 +321,27 @@ def _service_lines(service: ServiceSnapshot, last_port: int, now: float) -> list
 
 def _shield_lines(shield: ShieldState, now: float) -> Iterator[str]:
     if shield.above is not None:
-        counts = f"{shield.strangers_per_s} SYNs/s of unknown clients; {shield.asked} asked for a proof, {shield.proven} proven"
+        counts = f"{shield.strangers_per_s} SYNs/s from unverified clients; {shield.asked} challenged, {shield.proven} verified"
         if shield.since_at is None:
-            yield f"  shield down, up above {shield.above} SYNs/s: {counts}"
+            yield f"  SYN challenge inactive (threshold {shield.above} SYNs/s): {counts}"
         else:
-            yield f"  shield {state_text('UP')} for {span(now - shield.since_at)}: {counts}"
+            yield f"  SYN challenge {state_text('ACTIVE')} for {span(now - shield.since_at)}: {counts}"
     if shield.refused_at is not None:
         refused = f"{shield.refused} connections refused, the last one {span(now - shield.refused_at)} ago"
         offenders = ", ".join(f"{offender.source} {offender.refused}" for offender in shield.offenders)
-        yield f"  limits of sources: {refused}" + (f": {offenders}" if offenders else "")
+        yield f"  per-source limits: {refused}" + (f": {offenders}" if offenders else "")
 
 
 def _server_line(server: ServerSnapshot, now: float) -> str:
     state = state_of_server(server)
-    padded = state_text(state) + " " * (6 - len(state))  # by hand: a width in the format would count the colour's characters
+    padded = state_text(state) + " " * (6 - len(state))  # padded manually: a format width would count the colour codes
     notes = [str(remark) for remark in remarks(server, now)]
     if server.order:
-        notes.append(f"the file says weight {server.declared_weight}")
+        notes.append(f"configured weight {server.declared_weight}")
     if server.grows:
         notes.append("slow start")
     if server.kept:
-        notes.append("fails, but too many others do")
+        notes.append("failing, but kept in service because too many servers are failing")
     notes += [_check_text(check, now) for check in server.checks] or ["none"]
     return f"  {server.endpoint:<24} {padded} {server.weight:>6} {server.active:>7} {server.connections:>9}  {'; '.join(notes)}"
 

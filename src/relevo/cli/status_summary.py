@@ -1,4 +1,4 @@
-"""The first screen of ``relevo status``: what is wrong, and all in a few lines where everything does not fit."""
+"""The health lines of ``relevo status``, and the summary that replaces the details if they do not fit in the terminal."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from relevo.observe.problem_grouping import foremost
 from relevo.observe.snapshot import Snapshot
 
 STATUS: Final = {Level.OK: 0, Level.WARNING: 3, Level.CRITICAL: 4}
-"""Exit statuses; 1 is for a daemon that does not answer, and 2 for a command that is wrong."""
+"""Exit statuses; 1 means that the daemon does not respond, and 2 is a usage error."""
 MAX_PROBLEMS: Final = 10
-"""Problems that are shown before everything else."""
+"""Maximum number of problems shown above the details."""
 MAX_INSTANCES: Final = 10
-"""Instances that a summary names; with more, it counts them by state too."""
+"""Maximum number of instances listed in a summary; beyond that, they are also counted by state."""
 
 
 def verdict_lines(verdict: Verdict, now: float, limit: int | None = None) -> list[str]:
-    """Say in a line whether all is well, then each problem with its age and the command that says more."""
+    """Format the overall health, then each problem with its duration and the command that shows its details."""
     problems = verdict.problems  # the worst come first
     if not problems:
         return [all_is_well(verdict)]
@@ -31,31 +31,31 @@ def verdict_lines(verdict: Verdict, now: float, limit: int | None = None) -> lis
     out = [f"{len(problems)} problem{'s' if len(problems) > 1 else ''}: {head}"]
     for problem in foremost(problems, limit or len(problems)):
         out.append(f"{state_text(problem.level.upper())} {problem}{age(problem, now)}")
-        # Advice is a comment of the shell, so that the whole line can be pasted.
+        # The advice is a shell comment, so that the whole line can be pasted.
         next_steps = "    ".join(filter(None, (problem.ask, problem.advice and f"# {problem.advice}")))
         if next_steps:
             out.append(f"  {next_steps}")
     if limit is not None and len(problems) > limit:
-        out.append(f"and {len(problems) - limit} more: relevo status --problems")
+        out.append(f"and {len(problems) - limit} more; see relevo status --problems")
     return out
 
 
 def all_is_well(verdict: Verdict) -> str:
-    """Say that a node has no problem, and what is not known of it yet."""
-    return f"all is well as far as is known; servers not checked yet: {verdict.unchecked}" if verdict.unchecked else "all is well"
+    """Return the health line of a node without problems, with the number of servers that have not been checked yet."""
+    return f"all is well so far; servers not checked yet: {verdict.unchecked}" if verdict.unchecked else "all is well"
 
 
 def age(problem: Condition, now: float) -> str:
-    """Say for how long a problem has lasted, as the end of its sentence; nothing if nobody knows."""
+    """Return the duration of a problem as a suffix for its text; empty if the start is unknown."""
     return f", for {span(now - problem.since_at)}" if problem.since_at is not None else ""
 
 
 def summary_lines(snapshot: Snapshot) -> list[str]:
-    """Say in a few lines what runs here."""
+    """Summarise the instances and services in a few lines."""
     now = snapshot.taken_at
     instances, services = snapshot.director.instances, snapshot.balancer.services
     out = [
-        f"{instance.name}: {state_text(instance.state)} for {span(now - instance.since_at)}: {instance.reason}"
+        f"{instance.name}: {state_text(instance.state)} for {span(now - instance.since_at)} (last transition: {instance.reason})"
         for instance in instances[:MAX_INSTANCES]
     ]
     if len(instances) > MAX_INSTANCES:
@@ -65,4 +65,4 @@ def summary_lines(snapshot: Snapshot) -> list[str]:
         servers = [server for service in services for server in service.real_servers]
         out.append(f"{sum(service.up for service in services)} of {len(services)} services are up")
         out.append(f"{sum(server.up for server in servers)} of {len(servers)} servers are up")
-    return [*out, "relevo status --all shows everything, relevo status NAME one thing"]
+    return [*out, "for details, run relevo status --all or relevo status NAME"]

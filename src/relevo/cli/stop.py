@@ -1,4 +1,4 @@
-"""``relevo stop``: ends the daemon, and comes back when it has ended."""
+"""``relevo stop``: stops the daemon and waits for it to exit."""
 
 from __future__ import annotations
 
@@ -17,57 +17,59 @@ from relevo.host.processes.wait_for_exit import RunningDaemon
 from relevo.model.process import PlaneAtStop
 
 QUIET_S: Final = 3.0
-"""Seconds after which the command says what it waits for. A usual stop takes less."""
+"""Seconds after which the command prints that it is still waiting. A normal stop is faster."""
 
 
 @click.command()
 @click.option("--keep-plane", is_flag=True, help="Leave the data plane running; the next daemon adopts it.")
-@click.option("--for-restart", is_flag=True, help="Keep connections for the next daemon, as SIGTERM does.")
-@click.option("--timeout", type=click.IntRange(1, 86_400), default=60, show_default=True, help="Longest wait in seconds.")
+@click.option("--for-restart", is_flag=True, help="Keep the connection table for the next daemon, as SIGTERM does.")
+@click.option(
+    "--timeout", type=click.IntRange(1, 86_400), default=60, show_default=True, help="Maximum seconds to wait for the daemon."
+)
 @run_dir_option
 def stop(keep_plane: bool, for_restart: bool, timeout: int, run_dir: str | None) -> None:
-    """Stop the daemon gracefully: a peer takes over before the addresses are removed.
+    """Stop the daemon gracefully.
 
-    The command comes back when the daemon has ended; exit 1 if it has not within --timeout. A script that the daemon itself runs
-    does not wait.
+    A peer takes over before the VIPs are removed. The command returns when the daemon has exited, and exits 1 if that takes
+    longer than --timeout. It does not wait if it is called from a script that the daemon started.
 
-    Without an option, the data plane is removed. SIGTERM, which service managers send, also takes the plane out of service, but
-    keeps its connections for the next daemon, so that they survive an upgrade or a restart. When no daemon is running, this
-    command removes the connections that were kept.
+    By default, the data plane is removed. SIGTERM, which service managers send, also takes the data plane out of service, but
+    keeps its connections for the next daemon, so that they survive an upgrade or restart. If no daemon is running, this command
+    removes the connections that were kept.
     """
     at_stop = PlaneAtStop.KEEP_CONNECTIONS if for_restart else PlaneAtStop.REMOVE
-    if keep_plane:  # it includes the connections
+    if keep_plane:  # implies keeping the connections
         at_stop = PlaneAtStop.KEEP
     folder = directory_of_daemon(run_dir)
     daemon = RunningDaemon.at(folder)
     if daemon is None and is_taken(folder):
-        ask(folder, schema.Plane())  # any question waits for one that is starting
+        ask(folder, schema.Plane())  # any request waits for a daemon that is starting
         daemon = RunningDaemon.at(folder)
     if daemon is None and at_stop is PlaneAtStop.REMOVE and _remove_kept_connections(folder):
-        echo("no daemon is running; removed the connections that the last one had kept", err=True)
+        echo("no daemon is running; removed the connections that the previous daemon had kept", err=True)
         return
-    ask(folder, schema.Stop(at_stop))  # answered when the stop begins
-    if daemon is not None and not daemon.has_started_us():  # it waits for its scripts: neither would end
+    ask(folder, schema.Stop(at_stop))  # the reply is sent when the shutdown begins
+    if daemon is not None and not daemon.has_started_us():  # the daemon waits for its scripts, so waiting would deadlock
         _wait(daemon, timeout)
 
 
 def _wait(daemon: RunningDaemon, timeout_s: float) -> None:
-    name = f"the daemon (process {daemon.pid})" if daemon.pid else "the daemon"
+    name = f"the daemon (pid {daemon.pid})" if daemon.pid else "the daemon"
     if daemon.ends_within(min(QUIET_S, timeout_s)):
         return
     if timeout_s > QUIET_S:
-        echo(f"waiting for {name} to end", err=True)
+        echo(f"waiting for {name} to exit", err=True)
         if daemon.ends_within(timeout_s - QUIET_S):
             return
-    hint = "it goes on stopping, and its log says what it waits for; a second relevo stop has it wait no longer"
-    raise ControlError(f"{name} has not ended within {timeout_s:g} s", hint=hint)
+    hint = "the shutdown continues, and the log shows what it is waiting for; run relevo stop again to skip the wait"
+    raise ControlError(f"{name} did not exit within {timeout_s:g} s", hint=hint)
 
 
 def _remove_kept_connections(folder: Path) -> bool:
-    """Remove what the kernel keeps of the ebpf plane when its process has ended; return whether there was anything."""
+    """Remove the kernel objects that a stopped ebpf data plane left behind, and return whether there were any."""
     from relevo.planes.ebpf.attach import remove_filters
     from relevo.planes.ebpf.pins import remove_pins
-    from relevo.planes.registry import pin_folder  # the planes take longer to load than this command needs
+    from relevo.planes.registry import pin_folder  # importing the data planes takes longer than the rest of the command
 
     pins = pin_folder(folder)
     if not pins.exists():

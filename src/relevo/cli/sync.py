@@ -1,16 +1,15 @@
-"""``relevo sync status``: role and progress of this node in connection synchronisation.
+"""``relevo sync status``: the role and progress of this node in connection sync.
 
 ::
 
     backup on eth0, sync id 51, 224.0.0.81:8848
-      connections: 12 of this node, 40321 from another
+      connections: 12 local, 40321 from peers
       entries: 0 sent, 51200 received
-      in sync: every connection of the masters is here
+      in sync: all connections of the masters have been received
       192.0.2.1: synced; last message 0.2 s ago
       last message received 0.1 s ago
 
-The kernel's IPVS knows less of itself than the ``ebpf`` plane. What a plane cannot know has no line, because a 0 would be read as
-a fact.
+IPVS provides fewer statistics than the ``ebpf`` data plane. Unavailable values are omitted, because a 0 would be misleading.
 """
 
 from __future__ import annotations
@@ -27,14 +26,14 @@ from relevo.model.service_table import SyncRole, SyncState
 
 @click.group()
 def sync() -> None:
-    """Connection synchronisation: established connections survive the director."""
+    """Show the state of connection sync. With connection sync (lvs_sync_daemon), established connections survive a failover."""
 
 
 @sync.command()
-@click.option("-j", "--json", "as_json", is_flag=True, help="As JSON.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the state as JSON.")
 @run_dir_option
 def status(as_json: bool, run_dir: str | None) -> None:
-    """Show roles, interface, peers and counters. Exit 1 when connections are not synchronised."""
+    """Show this node's sync role, interface, peers and counters. Exit 1 if connection sync is not working."""
     answer = ask_daemon(run_dir, schema.Sync())
     state = answer.state
     if as_json:
@@ -44,25 +43,25 @@ def status(as_json: bool, run_dir: str | None) -> None:
             echo(line)
     if state is None:
         raise ControlError(
-            f"connections are not synchronised: the {answer.plane} plane does not do it",
-            hint="add lvs_sync_daemon INTERFACE INSTANCE to global_defs; the proxy plane has no synchronisation",
+            f"connection sync is not running on the {answer.plane} data plane",
+            hint="add lvs_sync_daemon INTERFACE INSTANCE to global_defs; the proxy data plane does not support connection sync",
         )
     if state.problem:
         raise ControlError(state.problem)
 
 
 def lines(state: SyncState, now: float) -> list[str]:
-    """Format the state, a fact a line. Facts that the plane does not know are left out."""
+    """Format the state, omitting values that the data plane does not provide."""
     roles = " and ".join(role.value for role in state.roles) or "no role yet"
     towards = " ".join(f"{address}:{state.port}" for address in state.peers or (state.group,))
     out = [f"{roles} on {state.interface}, sync id {state.sync_id}, {towards}"]
     if state.local is not None and state.received is not None:
-        waiting = f", {state.waiting} wait for their server to be configured" if state.waiting else ""
-        out.append(f"  connections: {state.local} of this node, {state.received} from another{waiting}")
+        waiting = f", {state.waiting} waiting for their real server to be configured" if state.waiting else ""
+        out.append(f"  connections: {state.local} local, {state.received} from peers{waiting}")
     if state.entries_sent is not None and state.entries_received is not None:
         out.append(f"  entries: {state.entries_sent} sent, {state.entries_received} received")
-    if state.in_sync is not None and SyncRole.MASTER not in state.roles:  # a master has nobody to catch up with
-        out.append("  in sync: every connection of the masters is here" if state.in_sync else "  not in sync")
+    if state.in_sync is not None and SyncRole.MASTER not in state.roles:  # a master is the source, so it cannot be behind
+        out.append("  in sync: all connections of the masters have been received" if state.in_sync else "  not in sync")
     for director in state.directors:
         behind = f", {director.missing_here} messages behind" if director.missing_here else ""
         there = f", {director.missing_there} of our messages not acknowledged" if director.missing_there else ""

@@ -1,1 +1,1 @@
-"""``relevo top``. ``command`` has the terminal and the threads; ``screen`` and the parts that it draws do no I/O."""
+"""``relevo top``. ``command`` owns the terminal and the threads; ``screen`` and the other modules do no I/O."""

@@ -1,4 +1,4 @@
-"""Styled text, measured and cut in the cells of a terminal, where ``len`` would be wrong."""
+"""Styled text, measured and truncated in terminal cells, for which ``len`` would be wrong."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from unicodedata import combining, east_asian_width
 
 
 class Style(enum.Enum):
-    """How a piece of text looks; never what it says."""
+    """The appearance of a piece of text. Style alone never carries information."""
 
     PLAIN = enum.auto()
     QUIET = enum.auto()
@@ -37,7 +37,7 @@ def style_of(state: str) -> Style:
 
 
 def fit(text: str, width: int, *, to_the_right: bool = False) -> str:
-    """Return a text that takes exactly ``width`` cells: padded, or cut with an ellipsis."""
+    """Pad a text, or truncate it with an ellipsis, to exactly ``width`` cells."""
     if _cells(text) > width:
         text = _beginning(text, width - 1) + "…"
     blanks = " " * (width - _cells(text))
@@ -45,7 +45,7 @@ def fit(text: str, width: int, *, to_the_right: bool = False) -> str:
 
 
 def cut(line: Line, width: int) -> Line:
-    """Return the part of a line that fits, with its control characters spelt out: names and results come from others."""
+    """Truncate a line to the width and escape its control characters, because names and results are untrusted."""
     fitting: Line = []
     for text, style in line:
         clean = _beginning("".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text), width)
@@ -55,7 +55,7 @@ def cut(line: Line, width: int) -> Line:
 
 
 def _beginning(text: str, width: int) -> str:
-    """Return as much of a text as fits into so many cells."""
+    """Return the longest prefix that fits in ``width`` cells."""
     text = text[: max(0, width)]
     while _cells(text) > max(0, width):
         text = text[:-1]
@@ -63,7 +63,7 @@ def _beginning(text: str, width: int) -> str:
 
 
 def _cells(text: str) -> int:
-    """Return how many cells a text takes: a Chinese character has two, an accent that joins a letter has none."""
+    """Return the width of a text in cells: two for a Chinese character, none for a combining accent."""
     if text.isascii():
         return len(text)
     return sum(2 if east_asian_width(c) in "WF" else not combining(c) for c in text)

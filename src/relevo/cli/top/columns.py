@@ -1,7 +1,7 @@
-"""The rows of ``relevo top``'s table, and the columns that turn a row into text.
+"""The rows and columns of the ``relevo top`` table.
 
-A ``Row`` is one real server of one virtual server. A new column is a constant here and a place in ``COLUMNS``; its key then sorts
-the table, and the search finds its text.
+A ``Row`` is one real server of one virtual server. To add a column, define a constant here and list it in ``COLUMNS``; its key
+then sorts the table, and the search includes its text.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from relevo.observe.service_names import title
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 MIN_REASON_WIDTH: Final = 30
-"""Characters that the last column needs. A terminal with less room does not show that column."""
+"""Minimum width of the last column; a narrower terminal omits that column."""
 
 
 class RowName(NamedTuple):
@@ -46,7 +46,7 @@ class Row(NamedTuple):
 
     @property
     def reason(self) -> str:
-        """What an administrator has ordered, and the result of the last check."""
+        """The override, if any, and the result of the last health check."""
         parts = [*explain.remarks(self.server, self.at), explain.worst_check(self.server)]
         return "; ".join(str(part) for part in parts if part)
 
@@ -57,7 +57,7 @@ def rows_of(snapshot: Snapshot, former: Snapshot) -> list[Row]:
     seconds = max(0.001, snapshot.taken_at - former.taken_at)  # the clock may have been set back
 
     def rate(count: int, former_count: int) -> float:
-        return max(0, count - former_count) / seconds  # a counter begins anew when the plane gets the server again
+        return max(0, count - former_count) / seconds  # a counter restarts at 0 when the server is added to the data plane again
 
     rows = []
     for service in snapshot.balancer.services:
@@ -70,23 +70,23 @@ def rows_of(snapshot: Snapshot, former: Snapshot) -> list[Row]:
 
 
 class Column(NamedTuple):
-    """A column of the table. Pressing its ``key`` sorts the rows by ``order``; the default keeps the order of the file."""
+    """A table column. Pressing ``key`` sorts the rows by ``order``; the default is the order of the configuration."""
 
     key: str
     title: str
     width: int
-    """The greatest width; 0 is the rest of the line."""
+    """The maximum width; 0 means the rest of the line."""
     text: Callable[[Row], str]
     order: Callable[[Row], Any] = lambda row: 0
     to_the_right: bool = False
 
     def cell(self, text: str) -> str:
-        """Return a text in this column's width."""
+        """Fit a text to this column's width."""
         return fit(text, self.width, to_the_right=self.to_the_right) if self.width else text
 
 
 def _figures(key: str, title: str, width: int, figure: Callable[[Row], float], text: Callable[[float], str] = str) -> Column:
-    """Return a column of numbers, which sorts the greatest to the top."""
+    """Return a numeric column that sorts in descending order."""
     return Column(key, title, width, lambda row: text(figure(row)), order=lambda row: -figure(row), to_the_right=True)
 
 
@@ -112,9 +112,9 @@ DROPPED_FIRST: Final = (WEIGHT, BYTES_IN, BYTES_OUT, NEW, ACTIVE)
 
 
 def fitting_columns(rows: Sequence[Row], width: int) -> list[Column]:
-    """Return the columns that fit into a terminal. The numbers have priority over the column of reasons."""
+    """Return the columns that fit in the terminal. The numeric columns take priority over the reason column."""
     columns = [_narrowed(column, rows) if column in (VIRTUAL, REAL) else column for column in COLUMNS if column is not REASON]
-    spare = width + 1 - sum(column.width + 1 for column in columns)  # a blank follows each column but the last
+    spare = width + 1 - sum(column.width + 1 for column in columns)  # a space follows each column except the last
     for column in DROPPED_FIRST:
         if spare < 0:
             columns.remove(column)

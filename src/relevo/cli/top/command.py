@@ -1,7 +1,7 @@
-"""``relevo top``: the servers of a running daemon, live in the terminal.
+"""``relevo top``: a live terminal view of the running daemon's real servers.
 
-Threads ask the daemon, and put its snapshots and its answers to orders into a queue. The main thread reads keys, and draws what
-the ``Screen`` makes of them.
+Background threads send requests to the daemon, and put its snapshots and its replies to overrides in a queue. The main thread
+passes keys and queue items to the ``Screen``, and draws its lines.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ KEYS: Final = {
     curses.KEY_END: "end",
     curses.KEY_ENTER: "enter",
     curses.KEY_BACKSPACE: "backspace",
-    # What terminals send for the same keys where terminfo does not know it.
+    # Codes that terminals send for these keys if terminfo does not define them.
     "\n": "enter",
     "\r": "enter",
     "\x1b": "escape",
@@ -50,33 +50,36 @@ COLOURS: Final = {
     Style.BAD: curses.COLOR_RED,
 }
 LOOK_MS: Final = 100
-"""Milliseconds after which the display looks for news while no key is pressed."""
+"""Milliseconds to wait for a key before checking the queue for updates."""
 ESCAPE_MS: Final = 25
-"""Milliseconds after which an escape is the key, and not the beginning of another key's code. Curses would wait for a second."""
+"""Milliseconds after which ESC is treated as a key rather than the start of a sequence. The curses default is a second."""
 News = queue.SimpleQueue[Snapshot | ControlError | Piece]
-"""A snapshot, why there is none, or what became of an order."""
+"""Each item is a snapshot, the error of a failed poll, or the result of an override."""
 
 
 @click.command()
 @click.option(
-    "-d", "--delay", default=1.0, show_default=True, type=click.FloatRange(0.1, 3600), help="Seconds between two looks."
+    "-d", "--delay", default=1.0, show_default=True, type=click.FloatRange(0.1, 3600), help="Refresh interval in seconds."
 )
 @run_dir_option
 def top(delay: float, run_dir: str | None) -> None:
-    """Show the servers with their connections and rates, live: sort, search, ask why, and drain. ``?`` lists the keys."""
+    """Monitor the real servers interactively.
+
+    Show their connections and traffic rates live. You can sort, filter, explain and drain servers; press ? for the keys.
+    """
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
-        raise click.UsageError("relevo top needs a terminal; relevo status -j is for programs")
+        raise click.UsageError("relevo top needs a terminal; use relevo status --json in scripts")
     if not _can_move_cursor():
         raise HostError(f"relevo top cannot draw with TERM={os.environ.get('TERM', '')}", hint="try TERM=xterm relevo top")
     news: News = queue.SimpleQueue()
-    directory = directory_of_daemon(run_dir)  # here, where an error becomes a message; in the thread it would be a traceback
+    directory = directory_of_daemon(run_dir)  # in the main thread, where an error becomes a message instead of a traceback
     threading.Thread(target=_poll, args=(directory, delay, news), daemon=True).start()
-    with suppress(KeyboardInterrupt):  # as good a way to leave as q
+    with suppress(KeyboardInterrupt):  # Ctrl-C quits, like q
         curses.wrapper(_run, directory, news)
 
 
 def _can_move_cursor() -> bool:
-    """Whether terminfo knows the terminal, and a way to place its cursor. ssh passes on names that a server may not have."""
+    """Whether terminfo has the terminal and can position its cursor. ssh may pass a TERM that this host does not have."""
     try:
         curses.setupterm()
     except curses.error:
@@ -85,7 +88,7 @@ def _can_move_cursor() -> bool:
 
 
 def _poll(run_dir: Path, delay: float, news: News) -> None:
-    """Ask the daemon again and again, in a thread: it may take long to answer, and keys must not wait."""
+    """Poll the daemon in a thread, so that a slow reply does not block the keyboard."""
     while True:
         try:
             news.put(ask(run_dir, schema.Status()))
@@ -95,7 +98,7 @@ def _poll(run_dir: Path, delay: float, news: News) -> None:
 
 
 def _send(run_dir: Path, request: schema.Server, news: News) -> None:
-    """Give an order, in a thread as ``_poll`` does, and report what became of it."""
+    """Send an override in a thread, and queue its result."""
     try:
         answer = ask(run_dir, request)
     except ControlError as error:
@@ -127,20 +130,20 @@ def _run(window: curses.window, run_dir: Path, news: News) -> None:
         _draw(window, screen, attributes)
         try:
             key = window.get_wch()
-        except curses.error:  # none was pressed
+        except curses.error:  # no key was pressed
             continue
         screen.press(KEYS.get(key, key if isinstance(key, str) else ""))
-        while screen.orders:  # no daemon thread: an order is sent also if the next key leaves
+        while screen.orders:  # not a daemon thread, so the override is sent even if the next key quits
             threading.Thread(target=_send, args=(run_dir, screen.orders.pop(0), news)).start()
 
 
 def _attributes() -> dict[Style, int]:
-    """Return how each style looks on this terminal."""
+    """Return the curses attribute of each style on this terminal."""
     attributes = {Style.HEAD: curses.A_BOLD, Style.CURSOR: curses.A_REVERSE, Style.QUIET: curses.A_DIM}
     if curses.has_colors() and not os.environ.get("NO_COLOR"):
         curses.use_default_colors()
-        for number, (style, colour) in enumerate(COLOURS.items(), 1):  # pair 0 is the terminal's own, and cannot be changed
-            curses.init_pair(number, colour, -1)  # on the terminal's own background
+        for number, (style, colour) in enumerate(COLOURS.items(), 1):  # pair 0 is the terminal's default and cannot be changed
+            curses.init_pair(number, colour, -1)  # -1 is the default background
             attributes[style] = curses.color_pair(number)
     return attributes
 

@@ -1,19 +1,19 @@
-"""What ``relevo top`` shows, without a terminal: keys and snapshots in, lines out.
+"""The display logic of ``relevo top``, without a terminal: keys and snapshots go in, and lines come out.
 
 ::
 
     lb1  Relevo 0.2.0, up 1 min 40 s, data plane ebpf
-    WARNING TCP 192.0.2.80:80 lacks servers: 1 of 3 servers fail: 10.0.0.2:80 TCP_CHECK: connection refused
-    VI_1  MASTER  for 1 min 0 s: started
+    WARNING TCP 192.0.2.80:80 is degraded: …
+    VI_1  MASTER  for 1 min 0 s (last transition: started)
 
     virtual server    real server  state▾  weight  active   new/s   in/s  out/s
     TCP 192.0.2.80:80 10.0.0.2:80  DOWN         1       0     0.0      0      0
       TCP_CHECK: connection refused
     TCP 192.0.2.80:80 10.0.0.1:80  UP           1      12     3.0   1.2k   480k
-    ? help  d drain  u undo  q leave
+    ? help  d drain  u undo  q quit
 
-The screen has a head about the node, a body, and one line at the foot. The body is the ``Table``, unless a question, the help or
-an explanation covers it. ``command`` passes keys to ``press`` and snapshots to ``show``, draws ``lines``, and sends ``orders``.
+The screen has a header, a body and a one-line footer. The body is the ``Table``, unless a prompt, the help or an explanation
+replaces it. ``command`` passes keys to ``press`` and snapshots to ``show``, draws ``lines``, and sends ``orders``.
 """
 
 from __future__ import annotations
@@ -38,29 +38,29 @@ from relevo.web.action_forms import QUESTIONS, Remains, remains_without
 LEVELS: Final = {Level.CRITICAL: Style.BAD, Level.WARNING: Style.WARN}
 MAX_PROBLEMS: Final = 3
 MAX_INSTANCES: Final = 8
-"""How many problems and instances the head shows: the table needs its room."""
+"""Maximum numbers of problems and instances in the header, to leave room for the table."""
 MIN_TEXT_WIDTH: Final = 20
-"""Text is not wrapped into shorter lines than this; a narrower terminal cuts the lines."""
+"""Minimum width for wrapping text; a narrower terminal truncates the lines."""
 MODES: Final = {"d": ServerMode.DRAIN, "u": ServerMode.READY}
-"""The orders that keys give."""
+"""The override that each key sets."""
 STEPS: Final = {"up": -1, "down": 1, "page up": -20, "page down": 20, "home": -(10**9), "end": 10**9}
 """How many rows a key moves the cursor. The cursor stops at the ends of the table."""
 HELP: Final = (
-    "arrows   move; so do page up, page down, home and end",
-    "enter    why the server under the cursor is as it is; again: back",
-    "d        drain it: no new connections. It asks first, and says what remains",
-    "u        undo that: it is ready, as the file and its checks say",
-    "/        only lines with a text; an empty one ends that",
-    "v n s w  sort by virtual server, name, state, weight",
-    "a c i o  sort by active connections, new ones, bytes in, bytes out",
-    "r        the other way round",
-    "? or h   this help",
-    "q        leave",
+    "arrows   move the cursor (also page up, page down, home and end)",
+    "enter    explain the selected server's state; press again to return",
+    "d        drain the server; shows the remaining capacity and prompts first",
+    "u        undo: clear the override and set the server to ready",
+    "/        filter the rows by text; an empty filter shows all rows",
+    "v n s w  sort by virtual server, real server, state, weight",
+    "a c i o  sort by active connections, new connections, bytes in, bytes out",
+    "r        reverse the sort order",
+    "? or h   show this help",
+    "q        quit",
 )
 
 
 class Question(NamedTuple):
-    """An order that waits for a yes. ``remains`` is what the order would have left when the question was asked."""
+    """An override that awaits confirmation. ``remains`` is the remaining capacity that the prompt showed."""
 
     about: RowName
     mode: ServerMode
@@ -68,33 +68,33 @@ class Question(NamedTuple):
 
 
 class Screen:
-    """The state of the display. A key goes to the search while that is typed, else to an open question, else it is a command."""
+    """The state of the display. A key goes to the filter being typed, else to an open prompt; otherwise it is a command."""
 
     def __init__(self) -> None:
         self.table = Table()
-        self.orders: list[schema.Server] = []  # confirmed, and not sent yet: the sender removes them
-        self.notice: Piece | None = None  # what became of an order; it replaces the foot until the next key
+        self.orders: list[schema.Server] = []  # confirmed but not yet sent; the sender removes them
+        self.notice: Piece | None = None  # the result of an override; replaces the footer until the next key
         self.is_closed = False
-        self._snapshot: Snapshot | None = None  # the latest, which stays on the screen while the daemon is silent
-        self._error = ""  # why the daemon is silent; empty while it answers
+        self._snapshot: Snapshot | None = None  # the latest; stays on screen while the daemon is not responding
+        self._error = ""  # the error of the last poll; empty after a success
         self._silent_since = 0.0
         self._is_typing = False
         self._question: Question | None = None
         self._shows_help = False
         self._shows_explanation = False
 
-    # -- news from the daemon --------------------------------------------------------------------------------------
+    # -- updates from the daemon -----------------------------------------------------------------------------------
 
     def show(self, snapshot: Snapshot) -> None:
         """Use the newest snapshot."""
         self.table.replace_rows(rows_of(snapshot, former=self._snapshot or snapshot))
         self._snapshot, self._error = snapshot, ""
         if self._question is not None and self.table.find(self._question.about) is None:
-            self.notice = (f"nothing was changed: {self._question.about.server} is gone", Style.WARN)
+            self.notice = (f"nothing was changed: {self._question.about.server} has been removed", Style.WARN)
             self._question = None
 
     def lose(self, error: str, now: float) -> None:
-        """Remember that the daemon does not answer."""
+        """Record that the daemon is not responding."""
         if not self._error:
             self._silent_since = now
         self._error = error
@@ -103,7 +103,7 @@ class Screen:
 
     def press(self, key: str) -> None:
         """Act on a key: a character, or a name such as ``down``."""
-        if not key:  # curses reports a new size of the window as a key
+        if not key:  # curses reports a window resize as a key
             return
         self.notice = None
         if self._is_typing:
@@ -150,48 +150,50 @@ class Screen:
 
     def _ask(self, row: Row, mode: ServerMode) -> None:
         if row.server.sorry:
-            self.notice = ("a sorry server takes no orders", Style.WARN)
+            self.notice = ("a sorry server cannot be drained or overridden", Style.WARN)
         elif mode is ServerMode.READY and not row.server.order:
-            self.notice = (f"nothing to undo: {row.server.endpoint} has no order", Style.WARN)
+            self.notice = (f"nothing to undo: {row.server.endpoint} has no override", Style.WARN)
         else:
             self._question = Question(row.name, mode, _remains_without(row))
 
     def _answer(self, question: Question, key: str) -> None:
-        """Give the order after a yes. If a drain would by now leave something else than the question said, ask again."""
+        """Queue the override if the user confirms. Prompt again if the capacity that a drain would leave has changed."""
         self._question = None
         row = self.table.find(question.about)
         if key != "y" or row is None:
             self.notice = ("nothing was changed", Style.PLAIN)
         elif self._error:
-            self.notice = ("nothing was changed: the daemon does not answer, so what remains is not known", Style.BAD)
+            self.notice = ("nothing was changed: the daemon is not responding, so the remaining capacity is unknown", Style.BAD)
         elif question.mode is ServerMode.DRAIN and question.remains.decisive != _remains_without(row).decisive:
             self._question = question._replace(remains=_remains_without(row))
-            self.notice = ("what remains has changed meanwhile: y yes, any other key no", Style.WARN)
+            self.notice = ("the remaining capacity has changed: y to confirm, any other key to cancel", Style.WARN)
         else:
             self.orders.append(schema.Server(row.service.name, row.server.endpoint, question.mode))
-            self.notice = ("asking the daemon …", Style.QUIET)
+            self.notice = ("waiting for the daemon …", Style.QUIET)
 
     # -- lines -----------------------------------------------------------------------------------------------------
 
     def lines(self, width: int, height: int, now: float) -> list[Line]:
         """Return exactly ``height`` lines, none of them longer than ``width``."""
         head = self._head(width, now)
-        if self._shows_help or self._question:  # on a low terminal, the whole head would leave no room for these
+        if self._shows_help or self._question:  # in a short terminal, the full header would leave no room for these
             head = head[: max(1, height - len(HELP) - 1)]
-        room = max(0, height - len(head) - 1)  # the last line of the terminal is the foot
+        room = max(0, height - len(head) - 1)  # the last line is the footer
         body = self._body(width, room)[:room]
         padding: list[Line] = [[] for _ in range(room - len(body))]
         foot = [self.notice or (self._keys_to_press(), Style.QUIET)]
         return [cut(line, width) for line in (*head, *body, *padding, foot)][:height]
 
     def _head(self, width: int, now: float) -> list[Line]:
-        """Return which node this is, what is wrong and who is master, with a blank line below."""
+        """Return the header: the node, its problems and its VRRP instances, followed by a blank line."""
         snapshot = self._snapshot
         if snapshot is None:
-            return [[(self._error, Style.BAD) if self._error else ("asking the daemon …", Style.QUIET)]]
+            return [[(self._error, Style.BAD) if self._error else ("waiting for the daemon …", Style.QUIET)]]
         lines = [_node_line(snapshot)]
         if self._error:
-            lines.append([(f"no answer for {span(now - self._silent_since)}, what follows is old: {self._error}", Style.BAD)])
+            lines.append(
+                [(f"no response for {span(now - self._silent_since)}, the data below is stale: {self._error}", Style.BAD)]
+            )
         return [*lines, *_problem_lines(snapshot, width), *_instance_lines(snapshot), []]
 
     def _body(self, width: int, height: int) -> list[Line]:
@@ -209,8 +211,8 @@ class Screen:
         if self._is_typing:
             return f"/{search}_"
         if self._question is not None:
-            return "y yes, any other key no"
-        return f"only with '{search}'  (/ changes it)" if search else "? help  d drain  u undo  q leave"
+            return "y to confirm, any other key to cancel"
+        return f"filter: '{search}'  (/ to change)" if search else "? help  d drain  u undo  q quit"
 
 
 def _node_line(snapshot: Snapshot) -> Line:
@@ -230,21 +232,21 @@ def _problem_lines(snapshot: Snapshot, width: int) -> Iterator[Line]:
         if further:
             yield [(" " * len(level) + further[0], Style.PLAIN)]
     if len(problems) > MAX_PROBLEMS:
-        yield [(f"and {len(problems) - MAX_PROBLEMS} more: relevo status --problems", Style.QUIET)]
+        yield [(f"and {len(problems) - MAX_PROBLEMS} more; see relevo status --problems", Style.QUIET)]
 
 
 def _instance_lines(snapshot: Snapshot) -> Iterator[Line]:
     for instance in snapshot.director.instances[:MAX_INSTANCES]:
-        reason = f"  for {span(snapshot.taken_at - instance.since_at)}: {instance.reason}"
+        reason = f"  for {span(snapshot.taken_at - instance.since_at)} (last transition: {instance.reason})"
         yield [(f"{instance.name}  ", Style.PLAIN), (instance.state, style_of(instance.state)), (reason, Style.QUIET)]
 
 
 def _question_about(row: Row, mode: ServerMode) -> list[str]:
-    """Return the question that the dashboard asks too, and the facts to decide by."""
+    """Return the confirmation prompt, which the dashboard also uses, and the facts needed to decide."""
     service = f"the group {row.service.group}" if row.service.group else row.name.service
     question = Sentence(QUESTIONS[mode], server=f"{row.name.server} of {service}")
     facts = _remains_without(row).sentences if mode is ServerMode.DRAIN else [row.reason]
-    return [str(question), *map(str, facts), "The order is for this node alone, not for its peers."]
+    return [str(question), *map(str, facts), "The change applies only to this node, not to its peers."]
 
 
 def _remains_without(row: Row) -> Remains:

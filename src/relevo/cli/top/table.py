@@ -1,6 +1,6 @@
-"""The table of real servers in ``relevo top``: searching, sorting, the cursor, and scrolling.
+"""The table of real servers in ``relevo top``: filtering, sorting, the cursor and scrolling.
 
-When the rows are replaced or sorted anew, the cursor stays on its server, so that a key does not drain another one by surprise.
+When the rows are replaced or re-sorted, the cursor stays on its server, so that a key press never drains the wrong one.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from relevo.cli.top.columns import COLUMNS, REASON, STATE, Column, Row, RowName,
 
 
 class Table:
-    """All ``rows`` in the order of the file, and the part of them that is shown."""
+    """All ``rows`` in the order of the configuration, and the subset that is shown."""
 
     def __init__(self) -> None:
         self.rows: Sequence[Row] = ()
@@ -21,10 +21,10 @@ class Table:
         self._sorted_by = STATE
         self._backwards = False
         self._cursor = 0  # an index into ``visible()``
-        self._first_shown = 0  # likewise; ``lines`` moves it, as only ``lines`` knows the height of the terminal
+        self._first_shown = 0  # also an index; ``lines`` updates it, as only that method has the terminal height
 
     def visible(self) -> list[Row]:
-        """Return the rows that have the text of the search, sorted."""
+        """Return the rows that match the search text, sorted."""
         search = self.search.lower()
         rows = [row for row in self.rows if search in " ".join(column.text(row) for column in COLUMNS).lower()]
         rows.sort(key=self._sorted_by.order)
@@ -71,7 +71,7 @@ class Table:
         self.move_cursor(0)  # there may be fewer rows than before
 
     def lines(self, width: int, height: int) -> list[Line]:
-        """Return the titles and a page of rows, scrolled just far enough to show the cursor. The caller cuts off the excess."""
+        """Return the header and a page of rows, scrolled just far enough to show the cursor. The caller truncates the excess."""
         columns = fitting_columns(self.rows, width)
         room = max(1, height - 1)  # without the titles
         first = min(max(self._first_shown, self._cursor - room + 1), self._cursor)
@@ -92,7 +92,7 @@ class Table:
 
 
 def _row_lines(row: Row, columns: list[Column], *, is_selected: bool) -> list[Line]:
-    """Return the line of a row. Without a column for reasons, a server that is not simply up has its reason in a second line."""
+    """Return the line of a row. Without the reason column, a server that is down or overridden gets a second line."""
     line = [(column.cell(column.text(row)) + " ", style_of(row.state) if column is STATE else Style.PLAIN) for column in columns]
     if is_selected:
         line = [("".join(text for text, _ in line), Style.CURSOR)]
