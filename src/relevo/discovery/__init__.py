@@ -1,1 +1,1 @@
-"""Sources of real servers (``discover``), one a file. Each yields the servers whenever they may have changed."""
+"""Service discovery sources (``discover``), one per file. Each yields the real servers whenever they may have changed."""

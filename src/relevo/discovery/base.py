@@ -1,7 +1,7 @@
-"""The interface of a discovery source, and what all sources share: retries, error texts, and validation of their answers.
+"""The interface of a discovery source, and what all sources share: retries, error texts, and validation of their results.
 
 A source is a module of this package with a function ``watch``. It yields all servers of a service whenever they may have changed,
-or an error text. A source that must be polled needs no more than this::
+or an error text. A polled source needs only this::
 
     def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
         return every(source, token, partial(fetch_servers, source))
@@ -28,32 +28,32 @@ LIMIT_S: Final = 10.0
 USUAL_S: Final = 10.0
 """The default polling interval in seconds."""
 RETRY_S: Final = 2.0
-"""Seconds before a failed request is repeated."""
+"""Seconds before a failed request is retried."""
 REFUSED_S: Final = (5.0, 55.0, 300.0)
-"""Back-off after refused credentials, in seconds: four attempts in the ten minutes in which fail2ban allows five."""
+"""Backoff in seconds after an authentication error: four attempts in ten minutes, where fail2ban allows five."""
 MAX_TEXT: Final = 300
-"""Characters of an error text that are kept: a server may send megabytes, which would all be logged."""
+"""Maximum length of an error text in characters. A server may send megabytes, which would otherwise all be logged."""
 LONGEST_REFUSAL: Final = 4096
 """Bytes of an error response that are searched for a message."""
-ANONYMOUS: Final = "; it was shown no token: put one into a file, and name that by token file:PATH"
-"""Ends the reason of a refused request that had no credential."""
+ANONYMOUS: Final = "; no token was sent: write one to a file and configure 'token file:PATH'"
+"""Appended to the error text if a request without credentials is rejected."""
 
 Token = Callable[[], str]
-"""Returns the present credential of a source, empty if it has none. It may change between calls."""
+"""Returns the current credential of a source, empty if it has none. It may change between calls."""
 
 Watch = Callable[[Source, Token], AsyncIterator[Answer]]
-"""The signature of ``watch``: it yields answers until it is cancelled."""
+"""The signature of ``watch``, which yields results until it is cancelled."""
 
 FAILURES: Final = (OSError, ValueError, KeyError, TypeError, AttributeError, h11.ProtocolError)
 """The errors of a server that is unreachable or sends malformed data. ``TimeoutError`` is an ``OSError``."""
 
 
 class Refused(ValueError):
-    """The server has refused the credentials, or wants some. Repeating the request unchanged is pointless."""
+    """The server rejected the credentials, or requires credentials. Retrying the same request will not help."""
 
 
 class Forbidden(Refused):
-    """The refusal had status 403, with which Consul also answers a wrong token. Logging in again does not help."""
+    """The server returned status 403, which Consul also uses for a wrong token. Logging in again does not help."""
 
 
 async def every(source: Source, token: Token, ask: Callable[[], Awaitable[Answer]]) -> AsyncIterator[Answer]:
@@ -80,18 +80,18 @@ def pause_of(source: Source) -> float:
 
 
 class Patience:
-    """The pause after a failed request. It grows while the server keeps refusing the credentials."""
+    """The delay after a failed request. It grows while the server keeps rejecting the credentials."""
 
     def __init__(self, token: Token) -> None:
         self._token = token
         self._refused = 0
 
     def succeed(self) -> None:
-        """Reset the back-off after a successful request."""
+        """Reset the backoff after a successful request."""
         self._refused = 0
 
     async def rest(self, error: BaseException) -> None:
-        """Wait before the next attempt. A changed credential ends a long pause early."""
+        """Wait before the next attempt. A changed credential ends a long delay early."""
         credential, clock = self._token(), asyncio.get_running_loop().time
         begun = clock()
         await asyncio.sleep(RETRY_S)
@@ -104,12 +104,12 @@ class Patience:
 
 
 async def refusal(response: Response, secret: str) -> ValueError:
-    """Return the exception for an HTTP error, with the server's message; ``secret``, which the request had, is masked there."""
+    """Return the exception for an HTTP error, with the server's message. The request's ``secret`` is masked in the message."""
     message = _error_message(await response.read())
     if secret:
         message = message.replace(secret, MASK)
     if not message and "location" in response.headers:
-        message = "it is somewhere else"
+        message = "redirects are not followed"
     reason = f"status {response.status}: {message}" if message else f"status {response.status}"
     if response.status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
         return ValueError(reason)
@@ -131,22 +131,22 @@ def _error_message(body: bytes) -> str:
 
 
 def reason_of(error: BaseException) -> str:
-    """Return the text by which the log and the status describe one of the ``FAILURES``."""
+    """Return the error text for one of the ``FAILURES``, for the log and the status."""
     if isinstance(error, TimeoutError):
-        return "no answer"
+        return "request timed out"
     if isinstance(error, h11.LocalProtocolError):
-        return "it cannot be asked"  # the error may show the token
+        return "cannot send the request: invalid URL or token"  # the exception text may contain the token
     if isinstance(error, json.JSONDecodeError):
-        return f"no JSON: {error}"
+        return f"invalid JSON: {error}"
     if isinstance(error, KeyError | TypeError | AttributeError):
-        return "its answer has another form: is it the right server?"
+        return "unexpected response format: check that the URL points to the right server"
     return getattr(error, "strerror", None) or str(error) or type(error).__name__
 
 
 def checked(answer: Answer) -> Answer:
-    """Return an untrusted answer in a form that is safe to send and log: printable, limited in size, without duplicates.
+    """Make an untrusted result safe to send and log: printable, limited in size and without duplicates.
 
-    An invalid server stays in the answer, with its text in place of its address, so that the log can name it.
+    An invalid server stays in the result, with its text in place of its address, so that the log can name it.
     """
     if isinstance(answer, str):
         return readable(answer)
@@ -172,14 +172,14 @@ def _checked(server: FoundServer) -> FoundServer:
 
 
 def readable(text: str) -> str:
-    """Return ``text`` cut to ``MAX_TEXT`` characters, with unprintable characters escaped."""
+    """Return ``text`` truncated to ``MAX_TEXT`` characters, with unprintable characters escaped."""
     return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text[:MAX_TEXT])
 
 
 def weighted(servers: Iterable[FoundServer], usual: int) -> tuple[FoundServer, ...]:
-    """Return the servers with the weights to use. ``usual`` is the weight that the source gives by default."""
+    """Return the servers with their effective weights. ``usual`` is the source's default weight."""
     servers = tuple(servers)
-    if all(server.weight in (None, usual) for server in servers):  # no weight was chosen there: the configuration decides
+    if all(server.weight in (None, usual) for server in servers):  # the source sets no weights: use the configured ones
         return tuple(FoundServer(server.address, server.port) for server in servers)
     # In a source, weight 0 means "rarely" (RFC 2782, "Weight"). In the data plane it would mean "never".
     return tuple(FoundServer(server.address, server.port, max(server.weight or 0, 1)) for server in servers)

@@ -23,18 +23,18 @@ from relevo.host.sockets.http_client import request
 from relevo.model.discovery import Answer, FoundServer, PartialAnswer, Source, partly
 
 WAIT_S: Final = 60
-"""Seconds for which Consul may hold a request; it adds a jitter of up to a sixteenth."""
+"""Maximum time in seconds that Consul may block a request. Consul adds up to 1/16 as jitter."""
 PAUSE_S: Final = 0.2
-"""Seconds between two requests, however often the instances change."""
-NO_RIGHTS: Final = "its access rules hide servers from this token, which needs service:read and node:read"
-ANONYMOUS: Final = "its access rules hide servers from whoever has no rights, and it was shown no token"
+"""Minimum interval between two requests in seconds, however often the instances change."""
+NO_RIGHTS: Final = "Consul's ACLs hide servers from this token: grant it service:read and node:read"
+ANONYMOUS: Final = "Consul's ACLs deny anonymous requests by default, and no token was sent"
 
 
 async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
-    """Yield the instances at every response of Consul, which may repeat the previous one. Errors are yielded and retried."""
+    """Yield the instances after every response from Consul, even if they are unchanged. Errors are yielded and retried."""
     index = 0
     patience = Patience(token)
-    unfiltered: tuple[FoundServer, ...] = ()  # the servers of the last response from which ACLs had removed none
+    unfiltered: tuple[FoundServer, ...] = ()  # the servers of the last response that ACLs did not filter
     while True:
         credential = token()
         url = f"{source.at.rstrip('/')}/v1/health/service/{quote(source.name)}?passing=1&index={index}&wait={WAIT_S}s"
@@ -48,7 +48,7 @@ async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
                 next_index = int(response.headers.get("x-consul-index", "0"))
                 servers, problem = _parse(json.loads(await response.read()))
         except FAILURES as error:
-            index = 0  # so that the next request is answered at once
+            index = 0  # so that the next request returns immediately
             yield reason_of(error)
             await patience.rest(error)
             continue
@@ -56,7 +56,7 @@ async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
         index = next_index if next_index >= index else 0  # it goes backwards after a restart or a restored snapshot
 
         if response.headers.get("x-consul-results-filtered-by-acls") == "true":
-            # A server that the token may not see is not a dead server: keep those that were known.
+            # A server that ACLs hide from the token is not dead, so keep the previously known servers.
             merged = {(server.address, server.port): server for server in (*unfiltered, *servers)}
             yield partly(tuple(merged.values()), NO_RIGHTS)
         else:
@@ -67,14 +67,14 @@ async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
 
 
 def _parse(entries: list[dict[str, Any]]) -> tuple[tuple[FoundServer, ...], str]:
-    """Return the valid instances, and a text about the invalid ones; ``ValueError`` if all are invalid."""
+    """Return the valid instances and an error text for the invalid ones. Raise ``ValueError`` if all are invalid."""
     findings = Findings()
     for entry in entries:
         try:
             findings.servers.append(_server(entry))
         except (KeyError, TypeError, ValueError, AttributeError):
             service = entry.get("Service") if isinstance(entry, dict) else None
-            findings.note(f"instance {service.get('ID') if isinstance(service, dict) else '?'}", "it has no address and port")
+            findings.note(f"instance {service.get('ID') if isinstance(service, dict) else '?'}", "missing address or port")
     answer = findings.answer()
     return weighted(findings.servers, usual=1), answer.problem if isinstance(answer, PartialAnswer) else ""
 
@@ -82,16 +82,16 @@ def _parse(entries: list[dict[str, Any]]) -> tuple[tuple[FoundServer, ...], str]
 def _server(entry: dict[str, Any]) -> FoundServer:
     service = entry["Service"]
     weight = service.get("Weights", {}).get("Passing")
-    address = service.get("Address") or entry["Node"]["Address"]  # a service without an address is at its node's
+    address = service.get("Address") or entry["Node"]["Address"]  # the default is the node's address
     return FoundServer(address, int(service["Port"]), weight)
 
 
 def _doubt(headers: Mapping[str, str], *, is_empty: bool, has_token: bool) -> str:
-    """Return why a response may lack servers that exist; empty if its headers give no reason."""
-    # An agent without a leader answers from stale data. The streaming backend never knows a leader, so there it means nothing.
+    """Return why the response may be incomplete, according to its headers; empty if they give no reason."""
+    # An agent without a leader returns stale data. The streaming backend never reports a leader, so ignore the header there.
     if headers.get("x-consul-knownleader") == "false" and headers.get("x-consul-query-backend") != "streaming":
-        return "it is cut off from its leader, and may not know what has changed"
-    # A request without the right to read a service gets 200 and []. Consul marks that as filtered only if the request had a
+        return "the Consul agent has no leader, so its data may be stale"
+    # A request without read permission for a service gets 200 and []. Consul marks that as filtered only if the request had a
     # token ("HTTP API structure", "Results filtered by ACLs").
     if is_empty and not has_token and headers.get("x-consul-default-acl-policy") == "deny":
         return ANONYMOUS

@@ -2,7 +2,7 @@
 
     etcdctl put /web/1 10.0.0.1:80
 
-``watch`` lists the keys, then follows their changes from the revision of that list, and starts over when the watch ends. It uses
+``watch`` lists the keys, then follows their changes from the revision of that list, and restarts when the watch ends. It uses
 etcd's JSON gateway, which writes keys and values in Base64, and 64-bit numbers as text:
 
     ─▶ POST /v3/kv/range  {"key": "L3dlYi8=", "range_end": "L3dlYjA="}                      all keys below /web/
@@ -28,23 +28,23 @@ from relevo.host.sockets.http_client import request
 from relevo.model.discovery import Answer, PartialAnswer, Source, partly, remarked
 
 TOKEN_S: Final = 100.0
-"""Seconds after which a watch starts over, which keeps its token alive: etcd drops one unused for 300 (``--auth-token-ttl``)."""
+"""Seconds after which a watch restarts. This keeps its token alive: etcd expires one after 300 idle s (``--auth-token-ttl``)."""
 HAS_LEADER: Final = {"Grpc-Metadata-hasleader": "true"}
 """Makes a member that has lost its leader fail instead of serving stale data (``WithRequireLeader`` of etcd's client)."""
 
 
 class Lock(msgspec.Struct, frozen=True):
-    """The key of somebody who holds a lock or waits for it: empty, and called NAME/LEASE (etcd's ``concurrency.Mutex``)."""
+    """The key of a client that holds or waits for a lock. It is empty and named NAME/LEASE (etcd's ``concurrency.Mutex``)."""
 
     name: str
 
 
 Values = dict[str, Answer | Lock]
-"""The parsed value of each key, by the key in Base64."""
+"""The parsed value of each key, indexed by the Base64 key."""
 
 
 async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
-    """Yield all servers below the prefix, at first and after every change. Errors are yielded too, and retried for ever."""
+    """Yield all servers below the prefix, initially and after every change. Errors are yielded too, and retried indefinitely."""
     account = Account(source, token)
     patience = Patience(token)
     last_error = ""
@@ -57,7 +57,7 @@ async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
             patience.succeed()
             values = {entry["key"]: _parse_value(entry) for entry in entries}
             answer = _merge(values)
-            # The last error stands until a watch runs again: the list may succeed every time while the watch keeps failing.
+            # Keep the last error until a watch runs again: listing may succeed every time while the watch keeps failing.
             yield remarked(partly(answer, last_error) if isinstance(answer, tuple) else answer, _locks(values))
 
             async for events in gathered(_events(source, account, revision + 1)):
@@ -68,7 +68,7 @@ async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
             await asyncio.sleep(PAUSE_S)
         except FAILURES as error:
             if isinstance(error, Refused) and not isinstance(error, Forbidden) and account.drop_token():
-                continue  # the token has only expired: log in again at once
+                continue  # the token has only expired: log in again immediately
             last_error = reason_of(error)
             yield partly(answer, last_error) if isinstance(answer, tuple) else last_error
             await patience.rest(error)
@@ -89,7 +89,7 @@ def _apply(events: list[dict[str, Any]], values: Values) -> None:
 
 
 def _parse_value(entry: dict[str, Any]) -> Answer | Lock:
-    """Return the servers in the value of a key, an error text, or the lock that the key is."""
+    """Return the servers in the value of a key, an error text, or a ``Lock`` if the key is one."""
     value = b64decode(entry.get("value", ""))
     name, _, last_part = _text(entry["key"]).rpartition("/")
     if not value and last_part == f"{int(entry.get('lease', 0)):x}" != "0":
@@ -101,7 +101,7 @@ def _parse_value(entry: dict[str, Any]) -> Answer | Lock:
 
 
 def _merge(values: Values) -> Answer:
-    """Return the servers of all keys as one answer. A bad value costs only its own key, which the answer names."""
+    """Merge the servers of all keys into one result. An invalid value affects only its own key, which the result names."""
     findings = Findings()
     for key, value in sorted(values.items()):
         place = f"key {_text(key)}"
@@ -122,7 +122,7 @@ def _merge(values: Values) -> Answer:
 def _locks(values: Values) -> str:
     """Return a remark that names the locks among the keys; empty without any."""
     names = sorted({value.name for value in values.values() if isinstance(value, Lock)})
-    return f"locks are no servers, and are passed over: {', '.join(names[:NAMED])}" if names else ""
+    return f"ignoring lock keys: {', '.join(names[:NAMED])}" if names else ""
 
 
 def _text(key: str) -> str:
@@ -140,13 +140,13 @@ async def _list(source: Source, account: Account) -> tuple[list[dict[str, Any]],
 
 
 async def _events(source: Source, account: Account, revision: int) -> AsyncIterator[dict[str, Any]]:
-    """Yield an empty event when the watch has started, then each event from ``revision`` on. End when a new list is due."""
+    """Yield an empty event when the watch has started, then each event from ``revision`` on. Return when a re-list is due."""
     body = json.dumps({"create_request": {**_key_range(source.name), "start_revision": str(revision)}}).encode()
     url, headers = _url(source, "watch"), await account.headers()
     async for document in changes(url, method="POST", headers=headers, body=body, authority=source.authority, lasts_s=TOKEN_S):
         if "error" in document:
             error = document["error"]
-            raise ValueError(error.get("message", "the watch has ended") if isinstance(error, dict) else str(error))
+            raise ValueError(error.get("message", "the server ended the watch") if isinstance(error, dict) else str(error))
         result = document.get("result", {})
         if result.get("canceled"):
             reason = result.get("cancel_reason", "")
@@ -193,12 +193,12 @@ class Account:
     def __init__(self, source: Source, credential: Token) -> None:
         self._source = source
         self._credential = credential
-        self._issued: dict[str, str] = {}  # credential → token; one entry at most, so a changed password logs in anew
+        self._issued: dict[str, str] = {}  # credential → token; at most one entry, so a new password forces a login
         self.accepted = False
-        """Whether a request with the present token has succeeded."""
+        """Whether a request with the current token has succeeded."""
 
     async def headers(self) -> dict[str, str]:
-        """Return the headers of a request, after logging in if necessary; ``Refused`` for a wrong name or password."""
+        """Return the request headers, after logging in if necessary. Raise ``Refused`` for a wrong user name or password."""
         credential = self._credential()
         if not credential:
             return HAS_LEADER
@@ -212,7 +212,7 @@ class Account:
         return {**HAS_LEADER, "Authorization": self._issued[credential]}
 
     def drop_token(self) -> bool:
-        """Drop the issued token after a refusal; return whether it had worked before, and so has merely expired."""
+        """Drop the issued token after it was rejected. Return whether it worked before, which means that it has only expired."""
         expired = self.accepted and bool(self._issued)
         self._issued = {}
         self.accepted = False

@@ -1,4 +1,4 @@
-"""A file with a list of servers, which is looked at often and read when it has changed."""
+"""Discovers real servers from a file, which is polled with stat(2) and read when it has changed."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ MAX_SIZE: Final = 4 << 20
 
 
 async def watch(source: Source, _token: Token) -> AsyncIterator[Answer]:
-    """Yield the list whenever the file has changed, and two looks find the same: nobody is writing it then."""
+    """Yield the list when the file has changed and then stayed the same for two polls, so that it is not being written."""
     known: object = None
     before: object = None
     while True:
         try:
             status = os.stat(source.at)
-            # The time of change too: after a `chmod` the file may be readable, and has the same content.
+            # Include the ctime: a `chmod` may make the file readable without changing its content.
             state: object = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
         except OSError as error:
             state = reason_of(error)
-        if state != known and (state == before or before is None):  # the first look does not wait for a second one
+        if state != known and (state == before or before is None):  # the first poll does not wait for a second one
             known = state
             yield state if isinstance(state, str) else _read(source.at)
         before = state
@@ -38,6 +38,6 @@ def _read(path: str) -> Answer:
     try:
         with open_regular(path) as file:
             data = file.read(MAX_SIZE + 1)
-        return read_listing(data) if len(data) <= MAX_SIZE else f"it is longer than {MAX_SIZE >> 20} MB"
+        return read_listing(data) if len(data) <= MAX_SIZE else f"the file is larger than {MAX_SIZE >> 20} MB"
     except (OSError, ValueError) as error:
         return reason_of(error)

@@ -1,4 +1,4 @@
-"""A URL with a list of servers."""
+"""Discovers real servers by polling a URL that returns a server list."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from relevo.host.sockets.http_client import request
 from relevo.model.discovery import Answer, PartialAnswer, Source, partly
 
 _NEXT = re.compile(r"rel=\"?next\b")
-"""Of a link to the next page (RFC 8288 §3.3)."""
+"""Matches a link to the next page (RFC 8288 §3.3)."""
 
 
 def bearer(token: str) -> dict[str, str]:
-    """Return the header with which a token is shown (RFC 6750 §2.1)."""
+    """Return the ``Authorization`` header for a bearer token (RFC 6750 §2.1)."""
     return {"Authorization": f"Bearer {token}"} if token else {}
 
 
 def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
-    """Ask every ``every_s``."""
+    """Poll the URL every ``every_s`` seconds."""
 
     async def ask() -> Answer:
         shown = token()
@@ -29,7 +29,7 @@ def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
                 raise await refusal(answer, shown)
             servers = read_listing(await answer.read())
         if _NEXT.search(answer.headers.get("link", "")) and not isinstance(servers, str | PartialAnswer):
-            return partly(servers, "it is the first page of several; the others are not read")
+            return partly(servers, "the response is paginated, and only the first page is read")
         return servers
 
     return every(source, token, ask)

@@ -28,7 +28,7 @@ Slices = dict[str, dict[str, Any]]
 
 
 async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
-    """Yield the endpoints of all slices, at first and after every change. Errors are yielded too, and retried for ever."""
+    """Yield the endpoints of all slices, initially and after every change. Errors are yielded too, and retried indefinitely."""
     patience = Patience(token)
     last_error = ""
     while True:
@@ -38,7 +38,7 @@ async def watch(source: Source, token: Token) -> AsyncIterator[Answer]:
                 slices, version = await _list(source, token)
             patience.succeed()
             answer = servers_of(slices, source)
-            # The last error stands until a watch runs again: the list may succeed every time while the watch keeps failing.
+            # Keep the last error until a watch runs again: listing may succeed every time while the watch keeps failing.
             yield partly(answer, last_error) if isinstance(answer, tuple) else answer
 
             async for events in gathered(_changes(source, token, version)):
@@ -64,14 +64,14 @@ async def _list(source: Source, token: Token) -> tuple[Slices, str]:
 
 
 async def _changes(source: Source, token: Token, version: str) -> AsyncIterator[dict[str, Any]]:
-    """Yield an empty event when the watch has started, then each event after ``version``. End when a new list is due."""
+    """Yield an empty event when the watch has started, then each event after ``version``. Return when a re-list is due."""
     url = _url(source, watch="1", resourceVersion=version, allowWatchBookmarks="true")
     async for change in changes(url, headers=bearer(token()), authority=source.authority):
         if change.get("type") == "ERROR":
             status = change.get("object") or {}
             if status.get("code") == HTTPStatus.GONE:  # the version is too old
                 return
-            raise ValueError(status.get("message") or "the watch has ended")
+            raise ValueError(status.get("message") or "the server ended the watch")
         if change.get("type") != "BOOKMARK":
             yield change
 
@@ -92,10 +92,10 @@ def _url(source: Source, **query: str) -> str:
 
 
 def servers_of(slices: Slices, source: Source) -> Answer:
-    """Return the ready endpoints at the requested port, with the reason if some lack it or the port is ambiguous."""
+    """Return the ready endpoints on the requested port, with a problem text if the port is missing on some or is ambiguous."""
     service, _, requested_port = source.name.partition(":")
     if not slices:
-        return PartialAnswer((), f"there are no EndpointSlices of a service {service}")
+        return PartialAnswer((), f"no EndpointSlices found for service {service}")
     servers: list[FoundServer] = []
     other_ports: dict[str, None] = {}  # an ordered set
     ambiguous = False
@@ -116,14 +116,14 @@ def servers_of(slices: Slices, source: Source) -> Answer:
     problem = ""
     if other_ports:
         lacking = " ".join(filter(None, ("no", source.protocol, f"port {requested_port}".strip())))
-        problem = f"some endpoints have {lacking}, but {', '.join(other_ports)}"
+        problem = f"some endpoints have {lacking}, only {', '.join(other_ports)}"
     elif ambiguous:
-        problem = "its endpoints have several ports: write NAMESPACE/SERVICE:PORT, or the port of real_server *"
+        problem = "the endpoints have several ports: use NAMESPACE/SERVICE:PORT, or set the port in 'real_server *'"
     return partly(tuple(servers), problem)
 
 
 def _ready_addresses(endpoint_slice: dict[str, Any]) -> list[str]:
-    """Return the addresses of the ready endpoints. One without a ``ready`` condition counts as ready."""
+    """Return the addresses of the ready endpoints. An endpoint without a ``ready`` condition is treated as ready."""
     endpoints = endpoint_slice.get("endpoints") or ()
     ready = (endpoint for endpoint in endpoints if (endpoint.get("conditions") or {}).get("ready") is not False)
     return [address for endpoint in ready for address in endpoint["addresses"]]
@@ -137,5 +137,5 @@ def _matches(port: dict[str, Any], name_or_number: str, protocol: Protocol | Non
 
 
 def _described(port: dict[str, Any]) -> str:
-    """Return a port as a message names it: "TCP 8080 http"."""
+    """Format a port for messages: "TCP 8080 http"."""
     return " ".join(map(str, filter(None, (port.get("protocol", Protocol.TCP), port["port"], port.get("name")))))

@@ -27,14 +27,14 @@ MAX_WEIGHT: Final = 65_535
 MAX_NAMES: Final = 16_384
 """The size of the cache of ``is_name``."""
 NAMED: Final = 3
-"""Invalid entries that a message lists; further ones are only counted."""
+"""Number of invalid entries that a message lists. Further ones are only counted."""
 PORTS: Final = frozenset((21, 22, 25, 53, 80, 88, 110, 143, 389, 443, 465, 587, 636, 853, 993, 995))
 """Weights below 1024 that were probably meant as ports."""
 _NAME: Final = re.compile(r"(?!-)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*\.?", re.IGNORECASE)
-"""A host name (RFC 1123 §2.1), also with underscores, which Docker's names have."""
+"""A host name (RFC 1123 §2.1). Underscores are allowed too, because Docker uses them."""
 
 _BRACKETS: Final = re.compile(r"\[[0-9a-f.]*:[0-9a-f:.]*\]", re.IGNORECASE)
-"""An IPv6 address in brackets. It tells a list of lines that begins with one from a JSON array."""
+"""An IPv6 address in brackets. This distinguishes a plain list that begins with one from a JSON array."""
 _WITH_PORT: Final = re.compile(r"(^[^:]*|\]):\d+$")
 
 
@@ -45,7 +45,7 @@ def read_listing(data: bytes) -> Answer:
     """
     text = read_written(data).text.strip()
     if not text:
-        raise ValueError("it is empty")
+        raise ValueError("the server list is empty")
     findings = Findings()
     if text[0] in "[{" and _BRACKETS.match(text) is None:
         _read_json(text, findings)
@@ -63,22 +63,22 @@ def _read_line(words: list[str], place: str, findings: Findings) -> None:
         findings.note(place, error)
         return
     findings.servers.append(server)
-    # People write "ADDRESS PORT" as in `real_server`. The number stays a weight, which existing lists rely on, but gets a
-    # warning.
+    # Users write "ADDRESS PORT" as in `real_server`. The number stays a weight, because existing lists rely on that, but it
+    # causes a warning.
     if _WITH_PORT.search(words[0]) is None and ((server.weight or 0) >= 1024 or server.weight in PORTS):
         endpoint = Endpoint(server.address, server.weight or 0)
-        findings.note(place, f"{server.weight} is taken as the weight of {words[0][:60]}; write {endpoint} if it is a port")
+        findings.note(place, f"{server.weight} is used as the weight of {words[0][:60]}; write {endpoint} if it is a port")
 
 
 def _read_json(text: str, findings: Findings) -> None:
     try:
         entries = json.loads(text)
     except RecursionError:
-        raise ValueError("lists in lists without an end") from None
+        raise ValueError("invalid server list: JSON is nested too deeply") from None
     if isinstance(entries, dict):
         entries = entries.get("servers", [entries])
     if not isinstance(entries, list):
-        raise ValueError("'servers' is no list")
+        raise ValueError("invalid server list: 'servers' must be a JSON array")
     for place, entry in _numbered_entries(entries):
         try:
             findings.servers.append(_from_json(entry))
@@ -103,7 +103,7 @@ def _from_json(entry: Any) -> FoundServer:
             port = entry.get("port", 0)
             return server_at(f"[{address}]:{port}" if ":" in address else f"{address}:{port}", entry.get("weight"))
         case _:
-            raise ValueError(f"{json.dumps(entry)[:80]} is no server")
+            raise ValueError(f"invalid server {json.dumps(entry)[:80]}")
 
 
 def server_at(text: str, weight: object = None) -> FoundServer:
@@ -122,18 +122,18 @@ def server_at(text: str, weight: object = None) -> FoundServer:
         return FoundServer(address if is_name(address) else str(ip_address(address)), port_number, weight_number)
     except ValueError:
         with_weight = "" if weight is None else f" with weight {str(weight)[:20]}"
-        raise ValueError(f"'{text[:60]}'{with_weight} is no server") from None
+        raise ValueError(f"invalid server '{text[:60]}'{with_weight}") from None
 
 
 @lru_cache(MAX_NAMES)  # a busy source lists the same names several times a second
 def is_name(text: str) -> bool:
-    """Whether a text is a valid host name. One that ends in a number is not: it is a mistyped address."""
+    """Whether a text is a valid host name. A text that ends in a numeric label is treated as a mistyped address."""
     last = text.rstrip(".").rpartition(".")[2]
     return len(text) <= 253 and _NAME.fullmatch(text) is not None and not last.isdecimal()
 
 
 class Findings:
-    """Collects the valid servers of an answer, and the problems of its invalid entries."""
+    """Collects the valid servers of a result, and the problems of its invalid entries."""
 
     def __init__(self) -> None:
         self.servers: list[FoundServer] = []
@@ -147,7 +147,7 @@ class Findings:
         """Return the servers with a summary of the problems; ``ValueError`` if there are only problems."""
         problems = self.problems[:NAMED]
         if len(self.problems) > NAMED:
-            problems.append(f"{len(self.problems) - NAMED} more are odd")
+            problems.append(f"and {len(self.problems) - NAMED} more")
         problem = "; ".join(problems)
         if problem and not self.servers:
             raise ValueError(problem)

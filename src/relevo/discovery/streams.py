@@ -1,4 +1,4 @@
-"""Streaming HTTP responses with a JSON document in each line, by which etcd and Kubernetes report changes.
+"""Streaming HTTP responses with one JSON document per line, which etcd and Kubernetes use to report changes.
 
 ``changes`` yields the documents one by one, and ``gathered`` batches them::
 
@@ -20,11 +20,11 @@ from relevo.host.sockets.http_client import Response, request
 
 MAX_LINE: Final = 4 << 20
 LIST_AGAIN_S: Final = 300.0
-"""Seconds after which a watch is ended. The caller then lists anew, which repairs any change that the watch has missed."""
+"""Seconds after which a watch is closed. The caller then lists again, which picks up any change that the watch missed."""
 PAUSE_S: Final = 1.0
 """Seconds between the end of a watch and the next list."""
 TOGETHER_S: Final = 0.2
-"""Seconds for which changes are batched: a busy cluster has hundreds a second, and each answer names all servers."""
+"""Seconds for which changes are batched. A busy cluster has hundreds per second, and each result lists all servers."""
 
 T = TypeVar("T")
 
@@ -46,7 +46,7 @@ async def changes(
         async with asyncio.timeout(LIMIT_S):
             connecting = request(url, method=method, headers=headers, body=body, authority=authority)
             response = await connection.enter_async_context(connecting)
-        if response.status == HTTPStatus.GONE:  # the server has discarded the changes since the list: list anew
+        if response.status == HTTPStatus.GONE:  # the server has discarded the changes since the list: list again
             return
         if response.status != HTTPStatus.OK:
             raise await refusal(response, headers.get("Authorization", "").rpartition(" ")[2])
@@ -61,7 +61,7 @@ async def changes(
 
 
 async def gathered(events: AsyncIterator[T]) -> AsyncIterator[list[T]]:
-    """Yield events in batches: the first event at once, then at most one batch every ``TOGETHER_S``."""
+    """Yield events in batches: the first event immediately, then at most one batch every ``TOGETHER_S``."""
     waiting: list[T] = []
     wake_up = asyncio.Event()
 
@@ -94,10 +94,10 @@ async def _documents(response: Response) -> AsyncIterator[dict[str, Any]]:
     async for piece in response.body:
         *lines, rest = (rest + piece).split(b"\n")
         if len(rest) > MAX_LINE:
-            raise ValueError("a line without an end")
+            raise ValueError("invalid watch response: a line is too long")
         for line in lines:
             if line.strip():
                 document = json.loads(line)
                 if not isinstance(document, dict):
-                    raise ValueError("a line that is no object")
+                    raise ValueError("invalid watch response: a line is not a JSON object")
                 yield document

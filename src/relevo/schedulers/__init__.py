@@ -1,7 +1,7 @@
-"""The scheduling algorithms: which server gets the next connection. One algorithm a file, each picks as the kernel's IPVS does.
+"""Scheduling algorithms, which choose the server for a new connection. Each makes the same choices as the kernel's IPVS.
 
-A service's servers are in order newest first, because IPVS puts an added server at the head of its list, and every "first wins"
-rule, walk and hash fill follows that order.
+The servers of a service are ordered newest first, because IPVS inserts a new server at the head of its list. Every tie-break,
+list scan and hash table follows that order.
 """
 
 from relevo.schedulers.base import Candidate, Scheduler
@@ -25,6 +25,6 @@ SCHEDULERS: dict[str, type[Scheduler]] = {
     "sh": SourceHash,
     "mh": MaglevHash,
 }
-"""The algorithms of the planes that schedule in user space, by ``lb_algo``."""
+"""The algorithms for the data planes that schedule in user space, by ``lb_algo``."""
 
 __all__ = ["SCHEDULERS", "Candidate", "Scheduler"]

@@ -1,6 +1,6 @@
-"""The interface of a scheduler, and what it reads of a server.
+"""The interface of a scheduler, and the server attributes that it reads.
 
-A plane tells its scheduler of each change, and then asks it for each new connection:
+A data plane notifies its scheduler of each change, and calls it for each new connection:
 
     scheduler.changed(servers)                    after a server was added or edited
     server = scheduler.pick(servers, client, port)
@@ -15,7 +15,7 @@ from typing import ClassVar, Protocol
 
 
 class Candidate(Protocol):
-    """What a scheduler reads of a server."""
+    """The attributes of a server that a scheduler reads."""
 
     weight: int
     active: int
@@ -24,7 +24,7 @@ class Candidate(Protocol):
 
     @property
     def place(self) -> tuple[int, int]:
-        """Its address folded to 32 bits, and its port: its identity in consistent hashing."""
+        """The server's identity in consistent hashing: its address folded to 32 bits, and its port."""
 
 
 def fold(address: int) -> int:
@@ -33,7 +33,7 @@ def fold(address: int) -> int:
 
 
 def eligible(server: Candidate) -> bool:
-    """Whether a server can take connections: those of weight 0 and overloaded ones cannot (IPVS)."""
+    """Whether a server can take connections. As in IPVS, it cannot if it has weight 0 or is overloaded."""
     return server.weight > 0 and not server.overloaded
 
 
@@ -41,7 +41,7 @@ class Scheduler(ABC):
     """Picks among ``servers``, newest first. ``flags`` are those of ipvsadm's ``-b``."""
 
     counts_connections: ClassVar[bool] = True
-    """Whether a pick may depend on ``active`` and ``inactive``. If not, a plane need not keep them exact at every moment."""
+    """Whether a pick may depend on ``active`` and ``inactive``. If not, the data plane need not keep them exact at all times."""
 
     def __init__(self, flags: Sequence[str] = ()) -> None:
         self.flags = frozenset(flags)
@@ -49,7 +49,7 @@ class Scheduler(ABC):
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
         """Update the state: a server was added or edited, or (``removed``) is about to be removed from ``servers``.
 
-        It is still in the list, so that a walk knows where to go on.
+        A removed server is still in the list, so that a scan can continue from its position.
         """
         return
 

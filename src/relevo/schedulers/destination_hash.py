@@ -1,7 +1,7 @@
-"""dh: connections to one destination address always reach the same server (transparent caches).
+"""dh (destination hashing): connections to one destination address always reach the same server (transparent caches).
 
-A service of one address would use one server only, so dh serves firewall marks, which only packet planes have: they read this
-table.
+A service with one address would use only one server, so dh is for firewall-mark services. Only packet-level data planes support
+those, and they read this table.
 """
 
 from __future__ import annotations
@@ -15,5 +15,5 @@ T = TypeVar("T")
 
 
 def fill(servers: Sequence[T]) -> list[T]:
-    """Return the kernel's table: servers repeated in list order, whatever their weight; empty without servers."""
+    """Return the kernel's table: the servers repeated in list order, regardless of weight; empty without servers."""
     return [servers[i % len(servers)] for i in range(BUCKETS)] if servers else []

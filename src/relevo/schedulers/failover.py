@@ -5,7 +5,7 @@ With servers of the weights A=3 and B=2, connections that stay open go to:
     fo      A A A A A A A A         B gets none until A fails, is overloaded or has the weight 0
     ovf     A A A A B B B -         each server is filled in turn; then clients are refused
 
-Of servers with equal weights the first in the list wins, as in IPVS: ``max`` returns the first of equal items.
+If weights are equal, the first server in the list wins, as in IPVS: ``max`` returns the first of equal items.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from relevo.schedulers.base import Candidate, Scheduler, eligible
 
 
 class Failover(Scheduler):
-    """The eligible server with the highest weight, whatever its load."""
+    """Picks the eligible server with the highest weight, regardless of its load."""
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
         return max(filter(eligible, servers), key=lambda server: server.weight, default=None)
 
 
 class Overflow(Failover):
-    """As ``Failover``, among the servers that are not full. The weight is also the limit of active connections."""
+    """Like ``Failover``, but skips full servers. The weight is also the limit of active connections."""
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
         # IPVS skips a server only when it is above its weight, so each takes one connection more than that.

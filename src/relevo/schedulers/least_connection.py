@@ -1,4 +1,4 @@
-"""lc and wlc: the least loaded server, plain and in proportion to weight."""
+"""lc and wlc (least connection, weighted least connection): the least loaded server, absolute or relative to its weight."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from relevo.schedulers.base import Candidate, Scheduler, eligible
 def overhead(server: Candidate) -> int:
     """Return the load of a server as in IPVS: an active connection counts as 256 inactive ones.
 
-    The newest kernels count an active one as 257, which decides between nearly equal loads alone.
+    The newest kernels count an active one as 257, which matters only between nearly equal loads.
     """
     return server.active * 256 + server.inactive
 
@@ -21,21 +21,21 @@ def least_loaded(servers: Sequence[Candidate], load: Callable[[Candidate], int])
     for server in servers:
         if not eligible(server):
             continue
-        # Products instead of quotients, as in the kernel: these would be rounded, and make ties where there are none.
+        # Cross-multiply, as the kernel does. Quotients would be rounded and produce false ties.
         if best is None or load(best) * server.weight > load(server) * best.weight:
             best = server
     return best
 
 
 class LeastConnection(Scheduler):
-    """Smallest overhead wins, the first in the list on ties; the size of a weight does not matter."""
+    """Picks the server with the smallest overhead, the first in the list on ties. Any non-zero weight has the same effect."""
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
         return min(filter(eligible, servers), key=overhead, default=None)
 
 
 class WeightedLeastConnection(Scheduler):
-    """Smallest overhead per weight wins."""
+    """Picks the server with the smallest overhead per weight."""
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
         return least_loaded(servers, overhead)

@@ -1,11 +1,11 @@
-"""mh: consistent hashing by Google's Maglev table (NSDI 2016), as the kernel fills and reads it (net/netfilter/ipvs/ip_vs_mh.c).
+"""mh: Google's Maglev consistent hashing (NSDI 2016), as the kernel implements it (net/netfilter/ipvs/ip_vs_mh.c).
 
-Each server has an order of its own in which it wants the slots: from an offset on, in steps of a skip, both hashes of its address
-and port. In turns, each takes the next slot of its order that is free. When a server is removed, the others have the same orders
-as before, and so nearly the same slots: their clients keep them, except for a fraction of a per cent.
+Each server has its own permutation of the slots, defined by an offset and a skip, which are both hashes of its address and port.
+The servers take turns to claim the next free slot in their permutation. When a server is removed, the others keep their
+permutations and therefore nearly the same slots, so only a fraction of a per cent of their clients move.
 
-The kernel's hash is SipHash-1-3 over four bytes, its low 32 bits, with two fixed keys. So all directors have the same table,
-whichever plane they use, as long as its size is the same.
+The kernel's hash is the low 32 bits of SipHash-1-3 over four bytes, with two fixed keys. All nodes therefore build the same table
+on any data plane, provided that the table size is the same.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ KEY_2: Final = 2654446892
 KERNEL_SIZE: Final = 4093
 """Slots of the kernel's table as distributions compile it."""
 DEFAULT_SIZE: Final = 65_537
-"""Ours: with 100 servers the load is even to 1 %, and removing one moves 0.5 % of the other clients (Maglev paper §5.3)."""
+"""With 100 servers the load is even to within 1 %, and removing one moves 0.5 % of the other clients (Maglev paper §5.3)."""
 MAX_TURNS_BITS: Final = 6
-"""Bits of the slots that a server claims in a turn. With a weight of 65 535 it would take the whole table at the first one."""
+"""Bit width of the number of slots that a server claims per turn. Otherwise weight 65 535 would take the whole table at once."""
 _MASK: Final = (1 << 64) - 1
 
 
@@ -66,9 +66,9 @@ def hashed(key: int, value: int) -> int:
 
 
 def turns(weights: Sequence[int]) -> list[int]:
-    """Return how many slots in a row each server claims: its weight over the greatest common divisor, at most 63.
+    """Return how many slots each server claims per turn: its weight divided by the greatest common divisor, at most 63.
 
-    ``weights`` are the last ones that were not 0, so that a quiesced server keeps its slots and other clients keep theirs.
+    ``weights`` are the last non-zero weights, so that a quiesced server keeps its slots and other clients do not move.
     """
     divisor = gcd(*weights) or 1
     heaviest = max(weights, default=0) // divisor
@@ -77,9 +77,9 @@ def turns(weights: Sequence[int]) -> list[int]:
 
 
 def fill(places: Sequence[tuple[int, int]], weights: Sequence[int], size: int = DEFAULT_SIZE) -> list[int]:
-    """Return the table: for each of ``size`` (a prime) slots the index of a server, -1 everywhere when no server has a weight.
+    """Return the table: a server index for each of the ``size`` (a prime) slots, or -1 everywhere if all weights are 0.
 
-    ``places`` are each server's folded address and port, newest first: the kernel's list is so, and they claim in its order.
+    ``places`` are the servers' folded addresses and ports, newest first, which is the order in which the kernel assigns slots.
     """
     table = [-1] * size
     claims = turns(weights)
@@ -88,7 +88,7 @@ def fill(places: Sequence[tuple[int, int]], weights: Sequence[int], size: int = 
     orders = []
     for address, port in places:
         number = address + port
-        # No skip is 0, and the size is a prime: each order has every slot.
+        # The skip is never 0 and the size is prime, so each permutation contains every slot.
         orders.append([hashed(KEY_1, number) % size, hashed(KEY_2, number) % (size - 1) + 1])
     free = size
     while True:

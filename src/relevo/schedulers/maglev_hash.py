@@ -1,4 +1,4 @@
-"""mh: a client always reaches the same server, by a Maglev table (``maglev``)."""
+"""mh (Maglev hashing): a client always reaches the same server. ``maglev`` builds the table."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ class MaglevHash(Scheduler):
         self._table: list[int] = []
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
-        """Fill the table again, if servers or weights have changed."""
+        """Rebuild the table if servers or weights have changed."""
         staying = [server for server in servers if server is not removed]
         weights = {id(server): server.weight or self._last_weights.get(id(server), 0) for server in staying}
         if staying == self._servers and weights == self._last_weights:
-            return  # to fill the table takes a tenth of a second
+            return  # building the table takes 0.1 s
         self._servers, self._last_weights = staying, weights
         self._table = maglev.fill([server.place for server in staying], list(weights.values()), self.size)
 
@@ -42,7 +42,7 @@ class MaglevHash(Scheduler):
         # With no eligible server the search would try every slot in vain, which takes half a second for each connection.
         if "mh-fallback" not in self.flags or not any(map(eligible, self._servers)):
             return None
-        for tried in range(size):  # as the kernel: with another number added each time
+        for tried in range(size):  # as in the kernel, each attempt adds a different offset
             slot = maglev.hashed(maglev.KEY_1, value + (tried + first) % size) % size
             server = self._servers[self._table[slot]]
             if eligible(server):

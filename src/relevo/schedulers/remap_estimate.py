@@ -1,4 +1,4 @@
-"""How many clients of a hashing scheduler get another server when its servers change."""
+"""Estimates how many clients a hashing scheduler moves to another server when its servers change."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from relevo.schedulers import maglev, source_hash
 from relevo.schedulers.base import fold
 
 HASHING: Final = frozenset(("sh", "mh"))
-"""Schedulers that keep a client at a server by a table of these servers."""
+"""Schedulers that map clients to servers through a hash table."""
 
 
 def moved_share(scheduler: str, before: Sequence[ServerEntry], after: Sequence[ServerEntry]) -> float:
     """Return the share of clients (0 to 1) that get another server, for one of ``HASHING``.
 
-    The servers are in the plane's order, newest first. With mh, a server whose weight becomes 0 keeps its slots: its clients are
-    refused, and do not move.
+    The servers are in the data plane's order, newest first. With mh, a server whose weight becomes 0 keeps its slots: its clients
+    are refused, and do not move.
     """
     if scheduler == "sh":
         former, present = _source_hash(before), _source_hash(after)
@@ -27,7 +27,7 @@ def moved_share(scheduler: str, before: Sequence[ServerEntry], after: Sequence[S
         weights = {server.endpoint: server.weight for server in before}
         former = _maglev(before, weights)
         present = _maglev(after, {server.endpoint: server.weight or weights.get(server.endpoint, 0) for server in after})
-    if not former or not present:  # all clients, or none where there was no server either
+    if not former or not present:  # all clients move, or none if there are no servers before and after
         return float(bool(former) or bool(present))
     return sum(one != other for one, other in zip(former, present, strict=True)) / len(present)
 
@@ -40,6 +40,6 @@ def _maglev(servers: Sequence[ServerEntry], weights: dict[Endpoint, int]) -> lis
     if not servers:
         return []
     places = [(fold(int(ip_address(server.endpoint.address))), server.endpoint.port) for server in servers]
-    # The small table of the kernel is enough for a share, and is filled sixteen times as fast.
+    # The kernel's small table is accurate enough for an estimate, and is built sixteen times as fast.
     slots = maglev.fill(places, [weights[server.endpoint] for server in servers], maglev.KERNEL_SIZE)
     return [servers[index].endpoint for index in slots] if slots[0] >= 0 else []

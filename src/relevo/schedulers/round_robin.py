@@ -1,4 +1,4 @@
-"""rr: the next eligible server after the last pick."""
+"""rr (round robin): the next eligible server after the last pick."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ class RoundRobin(Scheduler):
     def __init__(self, flags: Sequence[str] = ()) -> None:
         super().__init__(flags)
         self._last: Candidate | None = None
-        self._index = -1  # where it was in the list then, which saves a search unless the list has changed
+        self._index = -1  # its list index at that time, which saves a search unless the list has changed
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
-        """Step back when the last pick is removed: the one behind it is next, as if nothing had happened."""
+        """Step back if the last pick is removed, so that its successor is still picked next."""
         if removed is not None and removed is self._last:
             index = _index(servers, removed)
             self._last = servers[index - 1] if index > 0 else None

@@ -1,4 +1,4 @@
-"""sed and nq: the server with the shortest expected delay of a new connection."""
+"""sed (shortest expected delay) and nq (never queue): the server with the shortest expected delay for a new connection."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ def delay(server: Candidate) -> int:
 
 
 class ShortestExpectedDelay(Scheduler):
-    """Fewest active connections per weight, the new one counted in."""
+    """Picks the server with the fewest active connections per weight, including the new connection."""
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
         return least_loaded(servers, delay)
 
 
 class NeverQueue(ShortestExpectedDelay):
-    """The first server without active connections wins, however slow it is; without one, as sed."""
+    """Picks the first server without active connections, however slow it is. If there is none, it behaves like sed."""
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
         idle = next((server for server in servers if eligible(server) and server.active == 0), None)

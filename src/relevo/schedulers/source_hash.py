@@ -1,7 +1,7 @@
-"""sh: a client always reaches the same server.
+"""sh (source hashing): a client always reaches the same server.
 
-The table has 256 buckets, which servers fill by weight: ``C C C B B A  C C C B B A  …``. One server more shifts all that follow,
-so that most clients move; ``mh`` moves few.
+The table has 256 buckets, which the servers fill by weight: ``C C C B B A  C C C B B A  …``. Adding a server shifts all following
+buckets, so most clients move. ``mh`` moves few.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def fill(weights: Sequence[int]) -> list[int]:
     buckets: list[int] = []
     while weights and len(buckets) < BUCKETS:
         for index, weight in enumerate(weights):
-            buckets += [index] * max(1, min(weight, BUCKETS))  # more than all would be cut off anyway
+            buckets += [index] * max(1, min(weight, BUCKETS))  # any excess would be truncated anyway
     return buckets[:BUCKETS]
 
 
@@ -44,7 +44,7 @@ class SourceHash(Scheduler):
         self._buckets: list[Candidate] = []
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
-        """Fill the table again."""
+        """Rebuild the table."""
         staying = [server for server in servers if server is not removed]
         self._buckets = [staying[index] for index in fill([server.weight for server in staying])]
 
@@ -58,6 +58,6 @@ class SourceHash(Scheduler):
             return self._buckets[first]
         if "sh-fallback" not in self.flags:
             return None
-        # The kernel adds the first bucket twice. From another start on, the walk would find another server than it does.
+        # The kernel adds the first bucket twice. A different start would select a different server than the kernel does.
         walk = (self._buckets[(2 * first + k) % BUCKETS] for k in range(BUCKETS))
         return next(filter(eligible, walk), None)

@@ -29,7 +29,7 @@ class WeightedRoundRobin(Scheduler):
         self._ceiling = 0
 
     def changed(self, servers: Sequence[Candidate], removed: Candidate | None = None) -> None:
-        """Recompute step and ceiling; the walk starts at the head again."""
+        """Recompute the step and the ceiling, and restart the walk at the head of the list."""
         weights = [server.weight for server in servers if server is not removed and server.weight > 0]
         self._cursor = -1
         self._step = gcd(*weights) or 1
@@ -37,13 +37,13 @@ class WeightedRoundRobin(Scheduler):
         if self._threshold > self._ceiling or self._threshold == 0:
             self._threshold = self._ceiling
         elif self._step > 1:
-            self._threshold = self._threshold // self._step * self._step + 1  # from which steps lead to 1 again
+            self._threshold = self._threshold // self._step * self._step + 1  # so that the steps end at 1 again
 
     def pick(self, servers: Sequence[Candidate], client: int, port: int) -> Candidate | None:
         """Continue the walk from the last pick, with a lower threshold each round."""
         if self._ceiling <= 0 or not any(map(eligible, servers)):
             return None
-        while True:  # until the threshold is 1 at the latest, which every eligible server reaches
+        while True:  # ends at threshold 1 at the latest, which every eligible server reaches
             for index in range(self._cursor + 1, len(servers)):
                 if servers[index].weight >= self._threshold and eligible(servers[index]):
                     self._cursor = index

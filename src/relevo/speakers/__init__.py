@@ -1,1 +1,1 @@
-"""The programs that speak BGP for this node (``bgp``), one a file, behind the port ``Speaker``."""
+"""Drivers for the routing daemons that announce this node's BGP routes (``bgp``). Each file implements ``Speaker``."""

@@ -1,4 +1,4 @@
-"""The port of a BGP speaker: it is told routes, and asked what it really tells its neighbours."""
+"""The interface of a BGP speaker: it announces routes, and reports which routes it actually exports to its neighbours."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relevo.model.bgp import BgpRoute
 
 
 class Present(msgspec.Struct, frozen=True):
-    """What a speaker has: our ``routes``, its ``neighbours`` and whether each is connected, and who is told which prefix."""
+    """A speaker's state: our ``routes``, its ``neighbours`` with their session state, and the neighbours that get each prefix."""
 
     routes: frozenset[BgpRoute] = frozenset()
     neighbours: Mapping[str, bool] = {}
@@ -19,29 +19,33 @@ class Present(msgspec.Struct, frozen=True):
 
 
 class Speaker(Protocol):
-    """A program that speaks BGP. Each call raises ``SpeakerError`` if it does not answer, or refuses."""
+    """A routing daemon. Each call raises ``SpeakerError`` if the daemon does not respond or rejects a command."""
 
     name: str
     odd: set[str]
-    """Lines of its answers that are not understood, and left out. The caller collects them by putting an empty set here."""
+    """Reply lines that could not be parsed and were ignored. The caller collects them by assigning an empty set."""
 
     def expect(self, routes: Collection[BgpRoute]) -> None:
-        """Take the routes that may have to be announced: one that must be prepared need not wait for it."""
+        """Declare routes that may be announced later, so that a speaker that needs preparation can announce them without
+        delay.
+        """
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
-        """Have it announce these routes for us, and no others. Routes of its administrator stay as they are.
+        """Announce exactly these routes for Relevo. The administrator's routes are not changed.
 
-        One that does not answer finds them when it is started, if it can.
+        If the daemon is not running, it picks the routes up when it starts, where that is possible.
         """
 
     async def routes(self) -> frozenset[BgpRoute]:
-        """Ask which routes it has for us."""
+        """Return Relevo's routes that the daemon currently has."""
 
     async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
-        """Ask for its neighbours and whether each is connected, and for who is told the prefix of each of these routes."""
+        """Return whether each neighbour is connected, and the neighbours to which each of these routes is exported."""
 
     async def changed(self) -> None:
-        """Return when somebody else may have changed what is announced: it is time to look, not to wait for the next look."""
+        """Wait until another program may have changed the announced routes, so that the caller can reconcile before its next
+        poll.
+        """
 
     async def close(self) -> None:
-        """End the connection; the routes stay."""
+        """Close the connection. The routes stay."""

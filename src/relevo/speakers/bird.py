@@ -3,10 +3,10 @@
     include "/run/relevo/bird*.conf";
 
 Relevo writes every route that it may ever announce into that file, each with a switch (see ``wire.bird``). It announces and
-withdraws a route by flipping the switch over the control socket, and sends ``configure`` only when BIRD lacks a route.
+withdraws a route by flipping the switch over the control socket, and sends ``configure`` only when a route is missing in BIRD.
 
 ``configure`` is avoided because it has side effects. BIRD reads all of bird.conf, with any edits that the administrator has not
-applied yet, and forgets the configuration to which ``configure undo`` would return. For the same reason Relevo does not send it
+applied yet, and discards the configuration to which ``configure undo`` would return. For the same reason Relevo does not send it
 after the administrator has rolled a configuration back.
 """
 
@@ -25,16 +25,16 @@ from relevo.model.bgp import BgpRoute
 from relevo.wire import bird
 
 FILE_MODE: Final = 0o644
-"""BIRD has a user of its own."""
+"""World-readable, because BIRD runs as its own user."""
 _RELOADS: Final = ("reload in", "reload filters in")
-"""Commands of BIRD 2 and 3 that apply the filter of our routes again (nest/config.Y)."""
+"""The commands of BIRD 2 and 3 that re-apply the filter to our routes (nest/config.Y)."""
 
 
 class _Blocked(NamedTuple):
     """Why Relevo sends no ``configure`` until the administrator has loaded another configuration."""
 
     loaded: str
-    """The load time of the configuration that Relevo leaves alone."""
+    """The load time of the configuration that Relevo must not replace."""
     reason: str
 
 
@@ -52,7 +52,7 @@ class Bird:
         self._written: bird.File | None = None
         self._edited = False  # another program has changed our file, and BIRD may have read that version
         self._valid = True  # the last `configure check` has passed
-        # BIRD does not number its configurations, so each is known by its load time.
+        # BIRD does not number its configurations, so they are identified by their load time.
         self._loaded = ""  # the one last seen in use
         self._loaded_for_us = ""  # the one loaded by our last `configure`
         self._blocked: _Blocked | None = None
@@ -88,14 +88,14 @@ class Bird:
         # The protocols with our routes may have been disabled by hand.
         await self._control.ask(*(f"enable {name}" for name in bird.PROTOCOLS.values() if not protocols[name].up))
 
-        # An error in bird.conf does no harm now, but would stop BIRD's next start. Report it on every call until it is mended.
+        # An error in bird.conf is harmless now, but would prevent BIRD's next start. Report it on every call until it is fixed.
         if commands or not self._valid:
             self._valid = False
             await self._control.ask("configure check")  # raises
             self._valid = True
 
     def _write(self, text: str) -> str:
-        """Write the file unless it already has this text; return its former text."""
+        """Write the file unless it already has this text. Return its previous text."""
         path = Path(self._file)
         try:
             on_disk = path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
@@ -106,10 +106,10 @@ class Bird:
         return on_disk
 
     async def _filter_again(self, protocols: Mapping[str, bird.Protocol]) -> None:
-        """Make the switches take effect at once. BIRD would need up to a second by itself."""
+        """Apply the switches immediately. BIRD would take up to a second by itself."""
         for name in protocols.keys() & set(bird.PROTOCOLS.values()):
             for command in _RELOADS:
-                with contextlib.suppress(SpeakerRefusal):  # each version of BIRD knows only one of the commands
+                with contextlib.suppress(SpeakerRefusal):  # each BIRD version supports only one of the commands
                     await self._control.ask(f"{command} {name}")
                     break
 
@@ -125,13 +125,15 @@ class Bird:
         if self._blocked is not None and self._blocked.loaded == bird.loaded_of(status):
             raise self._refusal(self._blocked)
         if bird.is_unconfirmed(unconfirmed):
-            raise SpeakerRefusal("BIRD takes new routes after 'configure confirm', or when it has gone back by itself")
+            raise SpeakerRefusal(
+                "cannot add routes until BIRD's pending configuration is confirmed ('configure confirm') or rolled back"
+            )
         # Even a `configure` that fails discards the configuration for `configure undo` (sysdep/unix/main.c, `cmd_reconfig`).
         # `configure check` finds the error without that.
         await self._control.ask("configure check")
         (reply,) = await self._control.ask("configure")
         if bird.is_queued(reply):
-            raise SpeakerRefusal("BIRD still applies another configuration")
+            raise SpeakerRefusal("BIRD is still applying another configuration")
         protocols = await self._control.protocols()
         self._loaded = self._loaded_for_us = await self._control.loaded()
         if await self._version(protocols) != version:
@@ -139,15 +141,15 @@ class Bird:
             raise self._refusal(self._blocked)
 
     async def _notice_rollback(self) -> None:
-        """Stop sending ``configure`` if the administrator has gone back to a configuration without our present routes."""
+        """Stop sending ``configure`` if the administrator has rolled back to a configuration without our current routes."""
         previous, self._loaded = self._loaded, await self._control.loaded()
         if self._written is None or previous in ("", self._loaded, self._loaded_for_us):
             return
         if await self._version(await self._control.protocols()) != self._written.version:
-            self._blocked = _Blocked(self._loaded, "BIRD went back to a configuration that lacks some of our routes")
+            self._blocked = _Blocked(self._loaded, "BIRD was rolled back to a configuration without some of Relevo's routes")
 
     def _refusal(self, blocked: _Blocked) -> SpeakerRefusal:
-        hint = f'write into bird.conf: include "{bird.include_pattern(self._file)}"; and run: birdc configure'
+        hint = f'add to bird.conf: include "{bird.include_pattern(self._file)}"; then run: birdc configure'
         return SpeakerRefusal(blocked.reason, hint=hint)
 
     async def _version(self, protocols: Mapping[str, bird.Protocol]) -> str:
@@ -159,7 +161,7 @@ class Bird:
     # -- status ------------------------------------------------------------------------------------------------
 
     async def routes(self) -> frozenset[BgpRoute]:
-        """Return our routes that BIRD has. A route that is switched off is left out: BIRD drops it within a second."""
+        """Return our routes in BIRD. A route that is switched off is omitted, because BIRD drops it within a second."""
         await self._notice_rollback()
         protocols = await self._control.protocols()
         commands = [f"show route protocol {name} all" for name in bird.PROTOCOLS.values() if name in protocols]
@@ -188,18 +190,18 @@ class Bird:
         """Do nothing: no connection stays open between commands."""
 
 
-# A client for BIRD's control socket, as ``birdc`` is. Each call opens its own connection; ``wire.bird`` parses the replies.
+# -- control socket client, like birdc ---------------------------------------------------------------------------------
 
 
 LIMIT_S: Final = 5.0
-"""Seconds for all replies of one call. For ``configure``, BIRD reads its whole configuration again."""
+"""Timeout in seconds for all replies of one call. For ``configure``, BIRD re-reads its whole configuration."""
 GLANCE_S: Final = 0.25
 """Seconds between two polls for a new configuration. BIRD applies its switches to our routes within a second."""
 _READ_SIZE: Final = 1 << 16
 
 
 class Control:
-    """The socket at ``path``. ``report_odd`` gets the lines of replies that could not be parsed."""
+    """A client for the socket at ``path``, with one connection per call. ``report_odd`` receives unparsable reply lines."""
 
     def __init__(self, path: str, report_odd: Callable[[set[str]], None]) -> None:
         self._path = path
@@ -214,16 +216,18 @@ class Control:
                     reply = await connection.ask(command)
                     self._report_odd(connection.parser.odd)
                     if error := bird.error_of(reply):
-                        raise SpeakerRefusal(f"BIRD refuses: {error}")
+                        raise SpeakerRefusal(f"BIRD rejected a command: {error}")
                     replies.append(reply)
         except TimeoutError:
-            raise SpeakerError(f"BIRD does not answer within {LIMIT_S:g} s") from None
+            raise SpeakerError(f"BIRD did not respond within {LIMIT_S:g} s") from None
         except OSError as error:
             reason = error.strerror or os.strerror(error.errno or 0)
-            hint = "is its group bird's?" if isinstance(error, PermissionError) else "is it running?"
-            raise SpeakerError(f"BIRD cannot be reached at {self._path}: {reason}", hint=hint) from error
+            hint = (
+                "check that the socket's group is 'bird'" if isinstance(error, PermissionError) else "check that BIRD is running"
+            )
+            raise SpeakerError(f"cannot connect to BIRD at {self._path}: {reason}", hint=hint) from error
         except ValueError as error:
-            raise SpeakerError(f"{self._path} does not speak as BIRD: {error}") from error
+            raise SpeakerError(f"invalid reply on BIRD's control socket {self._path}: {error}") from error
         return replies
 
     async def protocols(self) -> Mapping[str, bird.Protocol]:
@@ -232,7 +236,7 @@ class Control:
         return bird.protocols_of(reply)
 
     async def loaded(self) -> str:
-        """Return the load time of the configuration in use. BIRD offers no other way to tell configurations apart."""
+        """Return the load time of the configuration in use. BIRD has no other way to distinguish configurations."""
         (reply,) = await self.ask("show status")
         return bird.loaded_of(reply)
 
@@ -264,7 +268,7 @@ class _Connection:
         while data := await self._reader.read(_READ_SIZE):
             for reply in self.parser.feed(data):
                 return reply
-        raise ValueError("it closed the connection")
+        raise ValueError("connection closed")
 
 
 @contextlib.asynccontextmanager

@@ -2,7 +2,7 @@
 
     ExaBGP ◀── stdin, stdout ──▶ relevo exabgp ◀── Unix socket ──▶ this speaker
 
-``relevo exabgp`` (``relay.py``) connects to our socket and passes each command on. When the connection ends, it withdraws our
+``relevo exabgp`` (``exabgp_process``) connects to our socket and forwards each command. On disconnection it withdraws our
 routes, so a dead Relevo attracts no traffic.
 """
 
@@ -28,9 +28,9 @@ from relevo.wire import exabgp
 LIMIT_S: Final = 5.0
 """Timeout of one command, in seconds."""
 USERS: Final = ("root", "exabgp")
-"""The accounts that may connect: root, and that of ExaBGP's package."""
+"""The accounts that may connect: root, and the account of ExaBGP's package."""
 SHARED_USER: Final = "nobody"
-"""The default of ``exabgp.daemon.user``. Other programs run as it too, so it may connect only while no other account has."""
+"""The default of ``exabgp.daemon.user``. Other programs share it, so it may connect only while no other account is connected."""
 
 
 class ExaBgp:
@@ -46,22 +46,22 @@ class ExaBgp:
         self._listener = shared_listener(Path(control))
         self._server: asyncio.AbstractServer | None = None
         self._relay: _Relay | None = None
-        # ExaBGP does not tell our routes from the administrator's, so we keep the prefixes that we have announced. The set starts
-        # empty: ``relevo exabgp`` has withdrawn the routes of an earlier worker before it connects again.
+        # ExaBGP does not distinguish our routes from the administrator's, so track the prefixes that we announced. The set starts
+        # empty: ``relevo exabgp`` withdraws the routes of a previous worker before it reconnects.
         self._ours: set[str] = set()
-        self._accepted: set[str] = set()  # those of them whose announcement it has answered with "done"
+        self._accepted: set[str] = set()  # the prefixes whose announcement ExaBGP acknowledged with "done"
         self._neighbours: Collection[str] = ()
-        # Pairs of neighbour and route: announced while the neighbour was configured, and seen in its table since.
+        # (neighbour, route) pairs: announced while the neighbour was configured, and seen in its table since then.
         self._offered: set[tuple[str, BgpRoute]] = set()
         self._taken: set[tuple[str, BgpRoute]] = set()
         self._connected = asyncio.Event()
 
     def expect(self, routes: Collection[BgpRoute]) -> None:
-        """Do nothing: ExaBGP needs no notice of future routes."""
+        """Do nothing: ExaBGP needs no preparation."""
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
-        """Make ExaBGP announce exactly these routes. Withdrawals come first, because it may refuse an announcement."""
-        # What we have announced, not what it shows: with ``adj-rib-out false`` it shows nothing, and obeys all the same.
+        """Make ExaBGP announce exactly these routes. Withdrawals come first, because it may reject an announcement."""
+        # Use our own record, not ExaBGP's table: with ``adj-rib-out false`` it announces routes but lists none.
         surplus = self._ours - {route.prefix for route in routes}
         refusals = [await self._withdraw(prefix) for prefix in sorted(surplus)]
 
@@ -70,7 +70,7 @@ class ExaBgp:
         self._offered = {(neighbour, route) for neighbour, route in self._offered if route in routes} | offered
         self._taken = {(neighbour, route) for neighbour, route in self._taken if route in routes} - offered
         refusals += [await self._offer(route) for route in missing]
-        if refusal := next(filter(None, refusals), None):  # only now: one route must not keep the others away
+        if refusal := next(filter(None, refusals), None):  # raised last, so that one route does not block the others
             raise refusal
 
     async def _withdraw(self, prefix: str) -> SpeakerRefusal | None:
@@ -84,7 +84,7 @@ class ExaBgp:
 
     async def _offer(self, route: BgpRoute) -> SpeakerRefusal | None:
         is_new = route.prefix not in self._ours
-        self._ours.add(route.prefix)  # now: the command may take effect although it times out
+        self._ours.add(route.prefix)  # record it first: the command may take effect even if it times out
         try:
             await self._ask(exabgp.announce(route))
         except SpeakerRefusal as refusal:
@@ -105,7 +105,7 @@ class ExaBgp:
         self._neighbours = exabgp.peers_of(peers)
         sent = {(neighbour, route) for neighbour, route in exabgp.routes_of(table) if route.prefix in self._ours}
         self._taken |= sent
-        # Offered but never taken: the neighbour lacks that address family, and announcing the route again would not help.
+        # Announced but never listed: the neighbour does not have that address family, so announcing again would not help.
         declined = self._offered - self._taken
         routes = {route for _, route in sent}
         expected = {(neighbour, route) for neighbour in self._neighbours for route in routes} - declined
@@ -120,8 +120,8 @@ class ExaBgp:
         exported: dict[str, tuple[str, ...]] = {}
         shown = list(exabgp.routes_of(table))
         if self._accepted and self._accepted.isdisjoint(route.prefix for _, route in shown):
-            hint = "it shows none with 'adj-rib-out false', nor of an address family that no neighbour has"
-            raise SpeakerError("ExaBGP accepts our routes and shows none, so it is not known who gets them", hint=hint)
+            hint = "check that 'adj-rib-out' is not false and that a neighbour has the routes' address family"
+            raise SpeakerError("cannot determine which neighbours get the routes: ExaBGP accepted them but lists none", hint=hint)
         for neighbour, route in shown:
             if route in our_routes and neighbours.get(neighbour):
                 exported[route.prefix] = (*exported.get(route.prefix, ()), neighbour)
@@ -140,7 +140,7 @@ class ExaBgp:
             self._relay.writer.close()
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Replace the present connection by a new one, if its user may be ExaBGP."""
+        """Replace the current connection with a new one, if its user is allowed."""
         credentials = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
         _pid, user, _group = struct.unpack("3i", credentials)
         is_taken = self._relay is not None and self._relay.user in self._users and not self._relay.reader.at_eof()
@@ -153,29 +153,29 @@ class ExaBgp:
         self._connected.set()
 
     async def _ask(self, *commands: str) -> list[list[str]]:
-        """Send commands; return the lines of each reply. A refusal is raised only after all commands have been sent."""
+        """Send commands and return the lines of each reply. A rejection is raised only after all commands have been sent."""
         if self._server is None:
             self._server = await asyncio.start_unix_server(self._accept, sock=self._listener)
         relay = self._relay
         if relay is None:
-            hint = "let ExaBGP run it: process relevo { run /usr/sbin/relevo exabgp; encoder text; }"
-            raise SpeakerError(f"ExaBGP has not started 'relevo exabgp' at {self._control}", hint=hint)
+            hint = "add to ExaBGP's configuration: process relevo { run /usr/sbin/relevo exabgp; encoder text; }"
+            raise SpeakerError(f"ExaBGP is not connected to {self._control}: it has not started 'relevo exabgp'", hint=hint)
         answers = []
         try:
             for command in commands:
                 async with asyncio.timeout(LIMIT_S):
                     answers.append((command, *await relay.ask(command)))
-        except TimeoutError:  # the connection stays: without it ``relevo exabgp`` would withdraw all routes
-            hint = "it does unless exabgp.api.ack is false"
-            raise SpeakerError(f"ExaBGP does not answer within {LIMIT_S:g} s", hint=hint) from None
+        except TimeoutError:  # keep the connection, or ``relevo exabgp`` would withdraw all routes
+            hint = "check that exabgp.api.ack is not false"
+            raise SpeakerError(f"ExaBGP did not respond within {LIMIT_S:g} s", hint=hint) from None
         except (OSError, ValueError) as error:
             relay.writer.transport.abort()
             if self._relay is relay:  # unless a new connection has replaced it meanwhile
                 self._relay = None
-            raise SpeakerError(f"ExaBGP does not answer: {error}") from error
+            raise SpeakerError(f"cannot read ExaBGP's reply: {error}") from error
         for command, _, done in answers:
             if not done:
-                raise SpeakerRefusal(f"ExaBGP refuses '{command}'")
+                raise SpeakerRefusal(f"ExaBGP rejected '{command}'")
         return [lines for _, lines, _ in answers]
 
 
@@ -189,7 +189,7 @@ class _Relay(msgspec.Struct, eq=False):
     _lock: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
 
     async def ask(self, command: str) -> tuple[list[str], bool]:
-        """Send a command; return the lines of its reply and whether it has succeeded. ``ValueError`` if the reply breaks off."""
+        """Send a command. Return the lines of its reply and whether it succeeded, or raise ``ValueError`` if it is incomplete."""
         async with self._lock:
             if self._reply_pending:
                 await self._answer()  # discard the reply to a command that has timed out
@@ -202,12 +202,12 @@ class _Relay(msgspec.Struct, eq=False):
         while len(lines) < exabgp.MAX_LINES:
             line = (await self.reader.readline()).decode("utf-8", "replace")
             if not line.endswith("\n"):
-                raise ValueError("it closed the connection")
+                raise ValueError("connection closed")
             if (word := line.strip()) in exabgp.DONE:
                 self._reply_pending = False
                 return lines, word == "done"
             lines.append(line.rstrip())
-        raise ValueError("its answer does not end")
+        raise ValueError("the reply is too long")
 
 
 def _ids(*names: str) -> set[int]:

@@ -24,21 +24,21 @@ _STDIN, _STDOUT = 0, 1
 
 
 def relay(path: str) -> None:
-    """Connect ExaBGP with the daemon whose socket is at ``path``, until ExaBGP ends."""
+    """Relay between ExaBGP and the daemon whose socket is at ``path``, until ExaBGP exits."""
     speaker = _ExaBgpPipes()
     pause_s = 0.0
     while speaker.discard_replies(pause_s):
         pause_s = RETRY_S
-        if speaker.unanswered:  # replies carry no id: a new daemon would take a late reply for that to its own command
+        if speaker.unanswered:  # replies have no id, so a new daemon would mistake a late reply for its own
             continue
-        with socket.socket(socket.AF_UNIX) as daemon, contextlib.suppress(OSError):  # the daemon is not there, or has died
+        with socket.socket(socket.AF_UNIX) as daemon, contextlib.suppress(OSError):  # the daemon is not running, or has died
             daemon.connect(path)
             _forward(daemon, speaker)
         speaker.withdraw_all()
 
 
 def _forward(daemon: socket.socket, speaker: _ExaBgpPipes) -> None:
-    """Pass commands and replies on until one side closes."""
+    """Forward commands and replies until one side closes."""
     partial_command = b""
     while True:
         readable, _, _ = select.select([daemon.fileno(), _STDIN], [], [])
@@ -57,7 +57,7 @@ def _forward(daemon: socket.socket, speaker: _ExaBgpPipes) -> None:
 
 
 class _ExaBgpPipes:
-    """ExaBGP, behind standard input and output. ``unanswered`` counts the commands whose reply is still to come."""
+    """The pipes to ExaBGP: standard input and output. ``unanswered`` is the number of commands that await a reply."""
 
     def __init__(self) -> None:
         self.unanswered = 0
@@ -65,14 +65,14 @@ class _ExaBgpPipes:
         self._partial_reply = b""
 
     def send(self, command: str) -> None:
-        """Send a command, and note which route it announces or withdraws."""
+        """Send a command, and record which route it announces or withdraws."""
         exabgp.remember(command, self._announced)
-        with contextlib.suppress(OSError):  # ExaBGP has ended, which the next read shows
+        with contextlib.suppress(OSError):  # ExaBGP has exited, which the next read detects
             os.write(_STDOUT, f"{command}\n".encode())
             self.unanswered += 1
 
     def read(self) -> bytes:
-        """Return the next bytes of the replies; empty if ExaBGP has ended."""
+        """Return the next bytes of the replies; empty if ExaBGP has exited."""
         data = os.read(_STDIN, _READ_SIZE)
         *lines, self._partial_reply = (self._partial_reply + data).split(b"\n")
         completed = sum(line.decode("utf-8", "replace").strip() in exabgp.DONE for line in lines)

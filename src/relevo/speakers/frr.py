@@ -25,7 +25,7 @@ GLANCE_S: Final = 0.1
 
 
 class Frr:
-    """The speaker for FRR. ``control`` is the folder of the vty sockets; the routes go through ``interface``."""
+    """The speaker for FRR. ``control`` is the directory of the vty sockets; the routes go through ``interface``."""
 
     name = "FRR"
 
@@ -36,7 +36,7 @@ class Frr:
         self._announced: frozenset[BgpRoute] | None = None  # ``None`` while ``announce`` is changing them
 
     def expect(self, routes: Collection[BgpRoute]) -> None:
-        """Do nothing: FRR needs no notice of future routes."""
+        """Do nothing: FRR needs no preparation."""
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
         """Make FRR announce exactly these routes."""
@@ -51,7 +51,7 @@ class Frr:
             if entry not in running:
                 new_entries += [entry, "exit"]
         for attributes in sorted({frr.attributes_of(route) for route in routes} - numbers.keys(), key=repr):
-            taken = {*entries, *numbers.values()}  # ``numbers`` has only one of two entries that set the same
+            taken = {*entries, *numbers.values()}  # ``numbers`` has only one of two identical entries
             numbers[attributes] = next(number for number in range(1, frr.MAX_TAGS) if number not in taken)
             new_entries += frr.entry_of(numbers[attributes], attributes)
 
@@ -60,7 +60,7 @@ class Frr:
         removals, additions = frr.changes(frr.statics_in(await self._running_config(self._static_daemon())), statics)
         unused = entries.keys() - {number for _, number in statics.values()}
 
-        # Withdraw first, because FRR may refuse an addition: one beside a blackhole route of the administrator, or beside our own
+        # Withdraw first, because FRR may reject a route that conflicts with the administrator's blackhole route, or with our own
         # route through another interface. Add an entry before its routes, because bgpd matches a route only once.
         await self._configure(self._static_daemon(), removals)
         await self._configure("bgpd", new_entries)
@@ -75,10 +75,12 @@ class Frr:
             replies = await self._ask("zebra", *map(frr.show_zebra_routes, prefixes))
             own = [prefix for prefix, reply in zip(prefixes, replies, strict=True) if frr.is_own_address(reply)]
         except (SpeakerError, ValueError):
-            return  # this is only a diagnosis: ``told`` still shows that no neighbour gets the route
+            return  # this is only a diagnostic: ``told`` still shows that no neighbour gets the route
         if own:
-            hint = "remove it there: data_plane ebpf works without it"
-            raise SpeakerRefusal(f"FRR announces no route to {' '.join(own)}, as an interface has the address", hint=hint)
+            hint = "remove the address from the interface; data_plane ebpf does not need it"
+            raise SpeakerRefusal(
+                f"FRR does not announce {' '.join(own)}, because the address is assigned to a local interface", hint=hint
+            )
 
     async def routes(self) -> frozenset[BgpRoute]:
         """Return our routes that FRR has: the static routes with our tags, with the attributes of their route-map entries."""
@@ -93,7 +95,7 @@ class Frr:
 
     async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
         """Return whether each neighbour is connected, and the neighbours that get each of our prefixes."""
-        # Asked by prefix, not by neighbour: a neighbour may get the routes of the whole Internet.
+        # Query by prefix, not by neighbour: a neighbour may get the full Internet routing table.
         summary, *replies = await self._ask("bgpd", "show bgp summary json", *map(frr.show_bgp_route, routes))
         exported = {route.prefix: frr.advertised_to(reply) for route, reply in zip(routes, replies, strict=True)}
         return frr.peers_of(summary), {prefix: neighbours for prefix, neighbours in exported.items() if neighbours}
@@ -109,7 +111,7 @@ class Frr:
             await asyncio.sleep(LIMIT_S)  # the caller's next ``routes`` reports the error
 
     async def _poll_for_loss(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Repeat the spot check until it misses something that the last one saw. Changes by ``announce`` do not count."""
+        """Repeat the spot check until an item from the previous check is missing. Changes made by ``announce`` are ignored."""
         last_announced = self._announced
         last_seen: frozenset[str] = frozenset()
         while True:
@@ -140,7 +142,7 @@ class Frr:
             await self._ask(daemon, "configure terminal", *commands, "end")
 
     async def _ask(self, daemon: str, *commands: str) -> list[str]:
-        """Send commands to a daemon of FRR; return their replies. A refusal is raised only after all commands have been sent."""
+        """Send commands to an FRR daemon and return the replies. A rejection is raised only after all commands have been sent."""
         path = self._folder / f"{daemon}.vty"
         try:
             async with asyncio.timeout(LIMIT_S):
@@ -148,16 +150,16 @@ class Frr:
                 with contextlib.closing(writer):
                     replies = [(command, *await _command(reader, writer, command)) for command in ("enable", *commands)]
         except TimeoutError:
-            raise SpeakerError(f"FRR's {daemon} does not answer within {LIMIT_S:g} s") from None
+            raise SpeakerError(f"FRR's {daemon} did not respond within {LIMIT_S:g} s") from None
         except OSError as error:
             reason = error.strerror or os.strerror(error.errno or 0)
-            hint = f"is {daemon} on in /etc/frr/daemons?"
-            raise SpeakerError(f"FRR's {daemon} cannot be reached at {path}: {reason}", hint=hint) from error
+            hint = f"check that {daemon} is enabled in /etc/frr/daemons"
+            raise SpeakerError(f"cannot connect to FRR's {daemon} at {path}: {reason}", hint=hint) from error
         except ValueError as error:
-            raise SpeakerError(f"{path} does not speak as FRR: {error}") from error
+            raise SpeakerError(f"invalid reply on FRR's vty socket {path}: {error}") from error
         for command, text, succeeded in replies:
             if not succeeded:
-                raise SpeakerRefusal(f"FRR refuses '{command}': {' '.join(text.split())}")
+                raise SpeakerRefusal(f"FRR rejected '{command}': {' '.join(text.split())}")
         return [text for _, text, _ in replies[1:]]
 
 
@@ -168,6 +170,6 @@ async def _command(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, c
     while (reply := frr.answer_of(data)) is None:
         chunk = await reader.read(1 << 16)
         if not chunk or len(data) > frr.MAX_ANSWER:
-            raise ValueError("its answer does not end")
+            raise ValueError("the reply is incomplete or too long")
         data += chunk
     return reply
