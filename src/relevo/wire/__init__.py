@@ -1,5 +1,5 @@
-"""Encoders and decoders between bytes and values.
+"""Encoders and decoders for wire formats.
 
-A decoder of packets returns the value or the reason why the packet is refused; no input makes it raise. Decoders of the
-kernel's answers raise ``Malformed``.
+A packet decoder returns the value or the reason for rejecting the packet, and never raises. Decoders of kernel replies raise
+``Malformed``.
 """

@@ -1,8 +1,8 @@
-"""The authentication header of IPsec, as VRRP version 2 has it (RFC 2338 §5.3.6.3): HMAC-MD5 over what routers do not change.
+"""The IPsec Authentication Header (AH) for VRRP version 2 (RFC 2338 §5.3.6.3): HMAC-MD5 over the immutable fields.
 
       0          1          2          3
     |                IP header                  |   protocol 51
-    |   112    |    4     |          0          |   next header: VRRP; length in words of 32 bits, less two
+    |   112    |    4     |          0          |   next header: VRRP; length in 32-bit words, minus two
     |         security parameter index          |   the address of the sender
     |             sequence number               |
     |   digest: the first 12 bytes of HMAC-MD5  |
@@ -11,7 +11,7 @@
 Where keepalived differs from RFC 2402, this module follows keepalived: the key is the secret of the instance, the digest covers
 the TTL of multicast packets, and all routers of a group share one sequence, which a new master continues.
 
-A receiver takes a packet for a replay if its number is not above the last one. When a whole group restarts, the sequence begins
+A receiver treats a packet as a replay if its number is not above the last one. When a whole group restarts, the sequence begins
 with 1 again, so packets that were recorded earlier can be replayed then.
 """
 
@@ -32,7 +32,7 @@ from relevo.wire.vrrp import TOS, AdvertRefusal, Envelope, is_multicast
 PROTOCOL: Final = 51
 """IP protocol number of the authentication header."""
 MAX_SEQUENCE: Final = 0xFFFFFFFD
-"""Last number of a sequence: with an advert a second it lasts for 136 years."""
+"""The last sequence number. At one advert per second, a sequence lasts for 136 years."""
 _LENGTH_FIELD: Final = 4
 _HEAD: Final = struct.Struct("!BBH4sI")
 """The header without its digest: next header, length, reserved, security parameter index, sequence number."""
@@ -70,7 +70,7 @@ def wrap(advert: bytes, header: Header, key: bytes) -> bytes:
 
 
 def unwrap(packet: bytes) -> tuple[bytes, Envelope] | None:
-    """Split an IP packet into the advert and its envelope; ``None`` if it is broken, or has something else behind the header."""
+    """Split an IP packet into the advert and its envelope; ``None`` if it is malformed or its payload is not VRRP."""
     ip = decode_ipv4(packet)
     if ip is None or len(ip.payload) < _AH_SIZE:
         return None
@@ -82,7 +82,7 @@ def unwrap(packet: bytes) -> tuple[bytes, Envelope] | None:
 
 
 def verify(advert: bytes, envelope: Envelope, key: bytes) -> int | AdvertRefusal:
-    """Check the digest of an unwrapped advert; return its sequence number, or why it is refused."""
+    """Verify the digest of an unwrapped advert. Return its sequence number, or the reason for rejecting it."""
     if len(envelope.headers) < IPV4_HEADER.size + _AH_SIZE:
         return AdvertRefusal.AUTHENTICATION_TYPE
     headers, digest = envelope.headers[:-_DIGEST_SIZE], envelope.headers[-_DIGEST_SIZE:]
@@ -94,7 +94,7 @@ def verify(advert: bytes, envelope: Envelope, key: bytes) -> int | AdvertRefusal
 
 
 def signed_again(envelope: Envelope, advert: bytes, key: bytes) -> Envelope:
-    """Return ``envelope`` with its digest computed anew, for this advert and this key."""
+    """Return ``envelope`` with its digest recomputed for this advert and this key."""
     headers = envelope.headers[:-_DIGEST_SIZE]
     return replace(envelope, headers=headers + _digest(headers, advert, key, envelope.destination))
 

@@ -1,4 +1,4 @@
-"""ARP (RFC 826): announcements that update the neighbour caches of a LAN after an address moved, and those of others."""
+"""ARP (RFC 826): builds gratuitous ARP frames and probes, and decodes the ARP messages of other hosts."""
 
 from __future__ import annotations
 
@@ -12,33 +12,33 @@ from relevo.wire.ip import dotted, packed_ipv4
 BROADCAST: Final = b"\xff" * 6
 ETHERTYPE: Final = 0x0806
 _ARP = struct.Struct("!HHBBH6s4s6s4s")
-"""Kinds and lengths of the addresses, operation, then hardware and IP address of the sender and of the target."""
+"""Address types and lengths, operation, then the MAC and IP addresses of the sender and of the target."""
 _KINDS: Final = (1, 0x0800, 6, 4)
 """Ethernet, IPv4, and the lengths of their addresses."""
 _REQUEST: Final = 1
 _SHORTEST_FRAME: Final = 60
-"""Of Ethernet, without the checksum that the card appends."""
+"""Minimum size of an Ethernet frame, without the checksum that the NIC appends."""
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """The host with ``hardware_address`` says that it has ``address``."""
+    """A claim that ``address`` belongs to the host with the MAC address ``hardware_address``."""
 
     hardware_address: bytes
     address: str
-    gratuitous: bool  # it is an announcement, not part of a question or an answer
-    asks: bool = False  # it is part of a request for another address, so the host need not have heard anybody
+    gratuitous: bool  # an announcement, not an ordinary request or reply
+    asks: bool = False  # from a request for another address, which does not prove that the host receives packets
 
 
 def gratuitous_arp(hardware_address: bytes, address: str) -> bytes:
     """Build the Ethernet frame that announces ``address``: a request for it by its owner (RFC 5227 §3, RFC 9568 §8.2.2)."""
     own = packed_ipv4(address)
-    return _request(hardware_address, own, BROADCAST, own)  # hosts may ignore a reply for which they have not asked
+    return _request(hardware_address, own, BROADCAST, own)  # hosts may ignore an unsolicited reply
 
 
 def probe(hardware_address: bytes, address: str, source: str = "") -> bytes:
-    """Build the frame that asks who has ``address``. Without a ``source`` it changes no neighbour's cache (RFC 5227 §2.1.1).
+    """Build an ARP request for ``address``. Without a ``source`` it does not change any ARP cache (RFC 5227 §2.1.1).
 
-    Omit the source for virtual addresses only: a host that is about to take the address sees a rival in such a probe.
+    Omit the source only for VIPs: a host that is about to take the address treats such a probe as an address conflict.
     """
     return _request(hardware_address, packed_ipv4(source) if source else bytes(4), bytes(6), packed_ipv4(address))
 
@@ -54,7 +54,7 @@ def read_claim(body: bytes) -> Claim | None:
     if len(body) < _ARP.size:
         return None
     *kinds, operation, hardware_address, address, _, target = _ARP.unpack_from(body)
-    if tuple(kinds) != _KINDS or not any(address):  # 0.0.0.0 asks whether an address is free (RFC 5227 §2.1)
+    if tuple(kinds) != _KINDS or not any(address):  # 0.0.0.0 probes whether an address is free (RFC 5227 §2.1)
         return None
     gratuitous = address == target
     return Claim(hardware_address, dotted(address), gratuitous, asks=operation == _REQUEST and not gratuitous)

@@ -1,15 +1,15 @@
-"""The authentication trailer of adverts: HMAC-SHA256 with a number that only grows, as keepalived has it since 2.4.
+"""The authentication trailer of VRRP adverts: HMAC-SHA256 with an increasing sequence number, as in keepalived since 2.4.
 
       0          1          2          3
-    |    1     |   key    |          0          |   HMAC-SHA256, number of the key
+    |    1     |   key    |          0          |   HMAC-SHA256, key id
     |           sequence: 8 bytes               |
     |           digest: its first 16 bytes      |
 
-It stands behind the advert. What it signs begins with IP version, VRRP version, virtual router id and source address, so that a
-packet is of use neither to another virtual router with the same key nor from another host. Then follow the advert, with its
-checksum read as zero because with IPv6 the kernel writes it, and the trailer itself.
+The trailer follows the advert. The signed data begins with the IP version, VRRP version, VRID and source address, so that a
+packet cannot be replayed to another virtual router with the same key, or from another host. The advert comes next, with its
+checksum set to zero because the kernel writes it for IPv6, and then the trailer itself.
 
-The checksum of the advert covers the trailer with IPv6 alone, where it is the kernel's sum over the whole packet.
+The advert's checksum covers the trailer only with IPv6, where the kernel computes it over the whole packet.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ _HEAD: Final = struct.Struct("!BBHQ")
 _DIGEST: Final = LENGTH - _HEAD.size
 _CHECKSUM: Final = slice(6, 8)
 _BOUND: Final = struct.Struct("!BBBx16s")
-"""What binds a signature to its sender: IP version, VRRP version, virtual router id, source address."""
+"""The fields that bind a signature to its sender: IP version, VRRP version, virtual router id, source address."""
 MAX_SEQUENCE: Final = 2**64 - 1
 
 
 class Trailer(msgspec.Struct, frozen=True):
-    """A trailer as it was received. ``sequence`` is a time: seconds since 1970 in units of 2^-32 s."""
+    """A received trailer. ``sequence`` is a timestamp: the time since 1970 in units of 2^-32 s."""
 
     key: int
     sequence: int
@@ -41,18 +41,18 @@ class Trailer(msgspec.Struct, frozen=True):
 
     @property
     def utc(self) -> float:
-        """When it was signed, in seconds since 1970."""
+        """The time of signing, in seconds since 1970."""
         return self.sequence / 2**32
 
 
 def sign(advert: bytes, source: str, number: int, key: bytes, sequence: int) -> bytes:
-    """Return the trailer of an encoded advert; ``number`` is that of the key."""
+    """Return the trailer for an encoded advert. ``number`` is the key id."""
     head = _HEAD.pack(_TYPE, number, 0, sequence)
     return head + _digest(advert, head, source, key)
 
 
 def decode(data: bytes) -> Trailer | None:
-    """Decode a trailer; ``None`` if it is of another kind."""
+    """Decode a trailer; ``None`` if it has another type or length."""
     kind, key, reserved, sequence = _HEAD.unpack_from(data)
     if kind != _TYPE or reserved or len(data) != LENGTH:
         return None
@@ -67,8 +67,8 @@ def is_genuine(trailer: Trailer, advert: bytes, source: str, key: bytes) -> bool
 
 def _digest(advert: bytes, head: bytes, source: str, key: bytes) -> bytes:
     address = ip_address(source)
-    bound = _BOUND.pack(address.version, advert[0] >> 4, advert[1], address.packed)  # "16s" fills up with zeros
+    bound = _BOUND.pack(address.version, advert[0] >> 4, advert[1], address.packed)  # "16s" pads with zeros
     signed = bytearray(advert)
     signed[_CHECKSUM] = b"\0\0"
-    # The digest is signed too, as zeros.
+    # The digest field is signed too, as zeros.
     return hmac.digest(key, bound + bytes(signed) + head + bytes(_DIGEST), "sha256")[:_DIGEST]

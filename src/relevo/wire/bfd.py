@@ -1,4 +1,4 @@
-"""Control packets of BFD (RFC 5880 §4.1), and which of them are none (§6.8.6).
+"""Encodes, decodes and validates BFD (Bidirectional Forwarding Detection) control packets (RFC 5880 §4.1, §6.8.6).
 
 All numbers are in network order, and intervals in microseconds:
 
@@ -26,7 +26,7 @@ _MICROSECONDS: Final = 1_000_000
 
 
 class SessionState(enum.IntEnum):
-    """State of a session, as packets have it."""
+    """The session state, as encoded in packets."""
 
     ADMIN_DOWN = 0
     DOWN = 1
@@ -50,18 +50,18 @@ class BfdRefusal(enum.StrEnum):
     VERSION = "version"
     LENGTH = "length"
     AUTHENTICATION = "authentication"
-    """It is authenticated, and sessions here are not."""
+    """The packet is authenticated, and Relevo's sessions are not."""
     MULTIPLIER = "multiplier"
     MULTIPOINT = "multipoint"
     DISCRIMINATOR = "discriminator"
-    """It has none of its own, or none of ours in a state that needs one."""
+    """My Discriminator is 0, or Your Discriminator is 0 in a state that requires one."""
     HOPS = "hops"
-    """It has made more hops than the session allows."""
+    """The packet crossed more hops than the session allows."""
     UNKNOWN = "unknown_session"
 
 
 class ControlPacket(msgspec.Struct, frozen=True):
-    """A packet. ``own`` and ``yours`` are the discriminators of its sender and of the receiver, 0 while that is unknown."""
+    """A control packet. ``own`` and ``yours`` are the sender's and the receiver's discriminator, 0 while unknown."""
 
     state: SessionState
     multiplier: int
@@ -83,11 +83,11 @@ def encode(packet: ControlPacket) -> bytes:
 
 
 def _microseconds(seconds: float) -> int:
-    return min(2**32 - 1, round(seconds * _MICROSECONDS))  # the field ends at 71 minutes
+    return min(2**32 - 1, round(seconds * _MICROSECONDS))  # the field's maximum is 71 minutes
 
 
 def decode(data: bytes) -> ControlPacket | BfdRefusal:
-    """Return the packet, or why it is none."""
+    """Return the packet, or the reason for dropping it."""
     if len(data) < _FORM.size:
         return BfdRefusal.TRUNCATED
     head, flags, multiplier, length, own, yours, tx, rx, _ = _FORM.unpack_from(data)

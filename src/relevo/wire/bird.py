@@ -33,12 +33,12 @@ import msgspec
 from relevo.model.bgp import BgpRoute
 
 PROTOCOLS: Final = {False: "relevo4", True: "relevo6"}
-"""The names of the static protocols with our routes: ``PROTOCOLS[is_ipv6]``. An export filter can refer to them."""
+"""The names of the static protocols with our routes: ``PROTOCOLS[is_ipv6]``. Export filters can refer to them."""
 _FILTER: Final = (
     "if roa_check({table}, net, 1) = ROA_VALID then reject; "
     "if roa_check({table}, net, 2) = ROA_VALID then bgp_community.add((65535, 0)); accept;"
 )
-"""The import filter. BIRD runs it again by itself a second after the table of a ``roa_check`` has changed."""
+"""The import filter. BIRD re-runs it automatically one second after the table of a ``roa_check`` changes."""
 _SWITCH: Final = re.compile(rf"(?:{'|'.join(PROTOCOLS.values())})_(?:off|last)_[0-9a-f_]+_[0-9]+$")
 _VERSION: Final = "Routes of Relevo, version "
 HEADER: Final = '# Written by Relevo: changes are lost. bird.conf needs: include "{}";\n'
@@ -47,13 +47,13 @@ _CODED: Final = re.compile(r"([0-9]{4})([- ])(.*)", re.DOTALL)
 _ROUTE: Final = re.compile(r"([0-9a-fA-F.:]+/[0-9]{1,3})\s")
 _NUMBERS: Final = re.compile(r"\(([0-9, ]+)\)")
 MAX_REPLY: Final = 1 << 20
-"""Bytes of a reply that are read. The longest reply lists our routes."""
+"""Maximum size of a reply in bytes. The longest reply lists our routes."""
 _QUEUED, _UNCONFIRMED = 5, 22
 _PROTOCOL, _DETAIL, _TABLE, _STATUS, _ATTRIBUTES = 1002, 1006, 1007, 1011, 1012
 _ERRORS: Final = 8000
 """Reply codes (doc/reply_codes). ``_ERRORS`` and all higher codes are errors."""
 _CONTINUED: Final = "\t\t"
-"""Begins the continuation of an attribute, which BIRD breaks after some 500 bytes (nest/rt-attr.c, ``ea_show``)."""
+"""The prefix of an attribute's continuation line. BIRD wraps after about 500 bytes (nest/rt-attr.c, ``ea_show``)."""
 _OVERFLOW: Final = "<line overflow>"
 """BIRD's replacement for a line that is too long. It has an error code, but the command has not failed."""
 
@@ -81,7 +81,7 @@ def render_file(possible: Iterable[BgpRoute], announced: Iterable[BgpRoute], int
     for prefix, route in {route.prefix: route for route in announced}.items():
         on.discard(switch_of(prefix))
         if prefix not in declared or route != declared[prefix].marked():
-            declared[prefix] = route  # no switch can change other attributes than the mark
+            declared[prefix] = route  # a switch can change only the last-resort mark, no other attribute
         elif route != declared[prefix]:
             on.add(mark_of(prefix))
 
@@ -140,7 +140,7 @@ def _switch_name(prefix: str, kind: str) -> str:
 
 
 def switch_commands(on: Collection[str], protocols: Mapping[str, Protocol]) -> list[str]:
-    """Return the commands that enable the switches in ``on`` and disable all others, given BIRD's present ``protocols``."""
+    """Return the commands that enable the switches in ``on`` and disable all others, given BIRD's current ``protocols``."""
     commands = []
     for name, protocol in protocols.items():
         if _SWITCH.match(name) and protocol.up != (name in on):
@@ -149,7 +149,7 @@ def switch_commands(on: Collection[str], protocols: Mapping[str, Protocol]) -> l
 
 
 def include_pattern(file: str) -> str:
-    """Return the argument of ``include`` for a file. With a wildcard in its folder, BIRD starts even if that is missing."""
+    """Return the ``include`` argument for a file. The wildcard in its directory lets BIRD start even if that is missing."""
     folder, _, name = file.rpartition("/")
     return f"{folder[:-1]}?/{name}"
 
@@ -181,10 +181,12 @@ class Replies:
         self._lines: list[Line] = []
 
     def feed(self, data: bytes) -> Iterator[list[Line]]:
-        """Add bytes, and yield each reply that they complete. ``ValueError`` if the other side is not BIRD, or never stops."""
+        """Add bytes, and yield each reply that they complete. Raise ``ValueError`` if the peer is not BIRD or a reply is too
+        long.
+        """
         self._text += data.decode("utf-8", "replace")
         if len(self._text) > MAX_REPLY or len(self._lines) > MAX_REPLY // 8:
-            raise ValueError("it does not end")
+            raise ValueError("the reply is too long")
         *lines, self._text = self._text.split("\n")  # the last one is not complete
         for line in lines:
             if line.startswith("+"):
@@ -193,11 +195,11 @@ class Replies:
                 self._lines.append(Line(self._lines[-1].code, line[1:]))
                 continue
             coded = _CODED.fullmatch(line)
-            if coded is None and self._begun:  # earlier lines were BIRD's, so one strange line is no reason to give up
+            if coded is None and self._begun:  # earlier lines were valid, so tolerate one that is not
                 self.odd.add(line)
                 continue
             if coded is None:
-                raise ValueError(f"'{line[:60]}' is no line of a reply")
+                raise ValueError(f"unexpected line '{line[:60]}'")
             self._begun = True
             self._lines.append(Line(int(coded[1]), coded[3]))
             if coded[2] == " ":  # the last line of a reply
@@ -222,24 +224,24 @@ def version_of(reply: Iterable[Line]) -> str:
 
 
 def loaded_of(reply: Iterable[Line]) -> str:
-    """Return the line of ``show status`` with the time at which BIRD has read its present configuration."""
+    """Return the line of ``show status`` with the time at which BIRD loaded its current configuration."""
     return next((line.text for line in reply if line.code == _STATUS and line.text.startswith("Last reconfiguration")), "")
 
 
 def is_unconfirmed(reply: Iterable[Line]) -> bool:
-    """Whether the reply to ``configure status`` says that BIRD will roll its configuration back unless it is confirmed."""
+    """Whether the reply to ``configure status`` shows that BIRD will roll its configuration back unless it is confirmed."""
     return any(line.code == _UNCONFIRMED for line in reply)
 
 
 def is_queued(reply: Iterable[Line]) -> bool:
-    """Whether the reply to ``configure`` says that BIRD will apply the configuration only later."""
+    """Whether the reply to ``configure`` shows that BIRD has queued the new configuration."""
     return any(line.code == _QUEUED for line in reply)
 
 
 def routes_of(reply: Iterable[Line]) -> frozenset[BgpRoute]:
     """Parse the reply to ``show route … all``: a line for each route, followed by a line for each of its attributes."""
     routes: list[dict[str, str]] = []
-    name = ""  # of the last attribute
+    name = ""  # the name of the last attribute
     for line in reply:
         if line.code == _TABLE and (head := _ROUTE.match(line.text)):
             routes.append({"prefix": head[1]})

@@ -1,6 +1,6 @@
 """Reads the name and the validity of an X.509 certificate (RFC 5280 §4.1), to warn before it expires.
 
-The input comes from servers and is not verified: malformed data is refused, and control characters in a name are made visible.
+The input comes from servers and is not verified: malformed data is rejected, and control characters in a name are made visible.
 
 DER nests elements, each of which has a tag, a length and content. The elements of a certificate are:
 
@@ -13,7 +13,7 @@ DER nests elements, each of which has a tag, a length and content. The elements 
         [extensions]  pairs such as (alternative names, …)
       algorithm  signature
 
-Python's ``ssl`` shows only certificates that it has verified, and for two dates and a name the daemons load no library.
+Python's ``ssl`` decodes only certificates that it has verified, and two dates and a name do not justify another library.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from relevo.model.certificate import Certificate
 from relevo.non_utf8 import visible
 
 MAX_NAME: Final = 253
-"""Longest name in characters: that of a host."""
+"""Maximum length of a name in characters, as for a host name."""
 NAMELESS: Final = "without a name"
 
 _VERSION, _EXTENSIONS = 0xA0, 0xA3
-"""Tags of the parts that may be missing."""
+"""Tags of the optional elements."""
 _DNS_NAME, _URI = 0x82, 0x86
 """Tags of alternative names."""
 _COMMON_NAME, _ALTERNATIVE_NAMES = b"\x55\x04\x03", b"\x55\x1d\x11"
 """Object identifiers 2.5.4.3 and 2.5.29.17."""
 _REST_OF_TIME: Final = rb"(\d\d)(\d\d)(\d\d)(\d\d)(\d\d)Z"
 _TIMES: Final = {0x17: re.compile(rb"(\d\d)" + _REST_OF_TIME), 0x18: re.compile(rb"(\d{4})" + _REST_OF_TIME)}
-"""By tag: UTCTime and GeneralizedTime, as certificates must have them (§4.1.2.5)."""
+"""The required formats of UTCTime and GeneralizedTime, by tag (§4.1.2.5)."""
 _PEM: Final = re.compile(rb"-----BEGIN (?:X509 |TRUSTED )?CERTIFICATE-----([^-]*)-----END")
 
 
@@ -67,7 +67,7 @@ def decode(data: bytes) -> Certificate:
 
 
 def decode_file(content: bytes) -> list[Certificate]:
-    """Read the certificates in a file in PEM, skipping malformed ones."""
+    """Read the certificates in a PEM file, skipping malformed ones."""
     certificates = []
     for text in _PEM.findall(content):
         try:
@@ -78,7 +78,7 @@ def decode_file(content: bytes) -> list[Certificate]:
 
 
 def _elements(data: bytes) -> Iterator[_Element]:
-    """Yield the consecutive elements in ``data``; ``ValueError`` if one is cut off (X.690 §8.1, §10.1)."""
+    """Yield the consecutive elements in ``data``; ``ValueError`` if one is truncated (X.690 §8.1, §10.1)."""
     offset = 0
     while offset < len(data):
         tag, length = data[offset], int.from_bytes(data[offset + 1 : offset + 2])
@@ -88,7 +88,7 @@ def _elements(data: bytes) -> Iterator[_Element]:
             length = int.from_bytes(data[offset : offset + size])
             offset += size
         if offset + length > len(data):
-            raise ValueError("an element is cut off")
+            raise ValueError("truncated DER element")
         yield _Element(tag, data[offset : offset + length])
         offset += length
 
@@ -96,15 +96,15 @@ def _elements(data: bytes) -> Iterator[_Element]:
 def _time(tag: int, text: bytes) -> float:
     parts = _TIMES[tag].fullmatch(text) if tag in _TIMES else None
     if parts is None:
-        raise ValueError("a time is none")
+        raise ValueError("invalid validity time")
     year, month, day, hour, minute, second = map(int, parts.groups())
-    if len(parts[1]) == 2:  # of 1950 to 2049 (§4.1.2.5.1)
+    if len(parts[1]) == 2:  # a two-digit year means 1950 to 2049 (§4.1.2.5.1)
         year += 1900 if year >= 50 else 2000
     return datetime(year, month, day, hour, minute, second, tzinfo=UTC).timestamp()
 
 
 def _names(subject: _Element, optional: list[_Element]) -> Iterator[str]:
-    """Yield the names of a certificate, the most telling first: host names, the common name of the subject, URIs."""
+    """Yield the names of a certificate, the most informative first: host names, the subject's common name, URIs."""
     alternatives = list(_alternative_names(optional))
     yield from (name.decode("ascii", "replace") for tag, name in alternatives if tag == _DNS_NAME)
     for pairs in _elements(subject.content):

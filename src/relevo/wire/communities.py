@@ -1,4 +1,4 @@
-"""BGP communities as routing daemons write them (RFC 1997, RFC 8092)."""
+"""Parses BGP communities in the notation of routing daemons (RFC 1997, RFC 8092)."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ WELL_KNOWN: Final[Mapping[str, Community]] = {
     "no-export-subconfed": (65535, 65283),
     "no-peer": (65535, 65284),
 }
-"""Communities that FRR (bgpd/bgp_community.c) and ExaBGP show by name, whichever way they were written."""
+"""Communities that FRR (bgpd/bgp_community.c) and ExaBGP always display by name."""
 
 
 def communities_of(words: Iterable[str]) -> tuple[Community, ...]:
-    """Return communities that are written as numbers or by name, in ascending order. An unknown name is an empty one."""
+    """Parse communities in numeric or named form, and return them in ascending order. An unknown name becomes an empty tuple."""
     return tuple(
         sorted(WELL_KNOWN.get(word) or tuple(int(part) for part in word.split(":") if part.isdecimal()) for word in words)
     )

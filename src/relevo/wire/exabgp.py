@@ -1,6 +1,6 @@
-"""Builds the commands of ExaBGP's text API, and parses its answers (ExaBGP wiki, "Controlling ExaBGP: possible commands").
+"""Builds the commands of ExaBGP's text API, and parses its replies (ExaBGP wiki, "Controlling ExaBGP: possible commands").
 
-A command is a line, and is answered by lines of which the last is ``done`` or ``error``:
+A command is one line. The last line of its reply is ``done`` or ``error``:
 
     announce route 192.0.2.80/32 next-hop self med 20 community [ 64500:80 ]
     done
@@ -19,7 +19,7 @@ from relevo.model.bgp import BgpRoute
 from relevo.wire.communities import communities_of
 
 DONE: Final = frozenset(("done", "error"))
-"""Last lines of an answer."""
+"""The lines that end a reply."""
 SHOW: Final = "show adj-rib out extensive"
 PEERS: Final = "show neighbor summary"
 MAX_LINES: Final = 100_000
@@ -60,7 +60,7 @@ def remember(command: str, announced: set[str]) -> None:
 
 
 def routes_of(answer: Iterable[str]) -> Iterator[tuple[str, BgpRoute]]:
-    """Parse the answer to ``SHOW``; yield a neighbour and a route for each route that the neighbour is sent."""
+    """Parse the reply to ``SHOW``. Yield (neighbour, route) for each route that is exported to a neighbour."""
     for line in answer:
         shown = _ROUTE_LINE.match(line)
         if shown is None:
@@ -75,7 +75,7 @@ def routes_of(answer: Iterable[str]) -> Iterator[tuple[str, BgpRoute]]:
 
 
 def odd_in(answer: Iterable[str]) -> set[str]:
-    """Return the lines of an answer to ``SHOW`` that describe a route in a form that ``routes_of`` cannot parse."""
+    """Return the lines of a reply to ``SHOW`` that describe a route in a form that ``routes_of`` cannot parse."""
     return {line for line in answer if line.startswith("neighbor ") and " unicast " in line and not _ROUTE_LINE.match(line)}
 
 
@@ -87,7 +87,7 @@ def _attributes(text: str) -> dict[str, list[str]]:
     """
     attributes: dict[str, list[str]] = {}
     name = ""
-    depth = 0  # of open brackets
+    depth = 0  # the number of open brackets
     expects_name = True
     for word in text.split():
         opened = sum(map(word.count, _OPENING))
@@ -104,7 +104,7 @@ def _attributes(text: str) -> dict[str, list[str]]:
 
 
 def peers_of(answer: Iterable[str]) -> dict[str, bool]:
-    """Parse the answer to ``PEERS``; return whether each neighbour is connected."""
+    """Parse the reply to ``PEERS``; return whether each neighbour is connected."""
     rows = (line.split() for line in answer)
     # The state has no fixed column: the uptime before it grows to three words after a day (reactor/api/command/neighbor.py).
     return {row[0]: "established" in row[3:] for row in rows if len(row) > 3 and row[0] != "Peer"}

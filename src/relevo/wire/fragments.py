@@ -1,7 +1,7 @@
-"""Restores the form that an IP packet had on the wire, before the eBPF plane sends it on.
+"""Restores the on-wire form of an IP packet before the eBPF data plane forwards it.
 
-The kernel hands a packet over with its fragments reassembled, which ``cut`` undoes. A packet from this machine may also have an
-unfinished TCP or UDP checksum, which ``with_whole_checksum`` completes. Extension headers of IPv6 are not interpreted.
+The kernel delivers a packet with its fragments reassembled, which ``cut`` undoes. A locally generated packet may also have a
+partial TCP or UDP checksum, which ``with_whole_checksum`` completes. IPv6 extension headers are not interpreted.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ _TRANSPORT_CHECKSUM_AT: Final = {6: 16, 17: 6}  # in the headers of TCP (protoco
 
 
 def with_whole_checksum(packet: bytes) -> bytes:
-    """Complete a checksum that the sender has left to its network device; return any other packet unchanged.
+    """Complete a checksum that the sender has offloaded to its NIC. Return any other packet unchanged.
 
-    An unfinished checksum is the sum of the pseudo-header. If a finished one happens to equal that sum, it comes out the same.
+    A partial checksum is the sum of the pseudo-header. If a complete one happens to equal that sum, the result is the same.
     """
     header, segment = _split(packet)
     if _is_ipv4(header):
@@ -50,7 +50,7 @@ def with_whole_checksum(packet: bytes) -> bytes:
 
 
 def cut(packet: bytes, size: int, identification: int) -> list[bytes]:
-    """Cut a packet into fragments of at most ``size`` bytes. ``identification`` is for IPv6, whose header has none."""
+    """Split a packet into fragments of at most ``size`` bytes. ``identification`` is for IPv6, whose header has none."""
     if len(packet) <= size:
         return [packet]
     header, payload = _split(packet)

@@ -1,4 +1,4 @@
-"""Messages between Relevo's processes: four bytes of length (big endian), then the body, MessagePack."""
+"""Framing of the messages between Relevo's processes: a four-byte big-endian length, then a MessagePack body."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ import msgspec
 _LENGTH: Final = struct.Struct("!I")
 LENGTH_SIZE: Final = _LENGTH.size
 MAX_BODY: Final = 512 << 20
-"""Longest body in bytes: enough for the configuration of a million servers, or a list of a million connections."""
+"""Maximum body size in bytes: enough for a configuration with a million servers, or a list of a million connections."""
 
 
 class Unreadable(ValueError):
-    """Bytes that are no message: too long, encoded otherwise, of another type, or nested too deeply."""
+    """The bytes are not a valid message: too long, not MessagePack, of the wrong type, or nested too deeply."""
 
 
 @cache
 def decoder(kind: Any) -> Callable[[bytes | bytearray], Any]:
-    """Return a function that decodes bodies of a type (one of msgspec's), and raises only ``Unreadable``.
+    """Return a function that decodes bodies of a msgspec type, and raises only ``Unreadable``.
 
-    The other process may have been broken into: no body that it sends may end this one.
+    The other process may be compromised, so no body that it sends may crash this one.
     """
     decode = msgspec.msgpack.Decoder(kind).decode
 
     def read(body: bytes | bytearray) -> Any:
         try:
             return decode(body)
-        # msgspec does not refuse what is nested too deeply: it ends in Python's own error.
+        # msgspec has no nesting limit: Python raises RecursionError instead.
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
             raise Unreadable(str(error)) from error
 
@@ -38,9 +38,9 @@ def decoder(kind: Any) -> Callable[[bytes | bytearray], Any]:
 
 
 def frame(body: bytes) -> bytes:
-    """Return ``body`` preceded by its length; ``ValueError`` if nobody would read it."""
+    """Return ``body`` preceded by its length. Raise ``ValueError`` if it exceeds ``MAX_BODY``."""
     if len(body) > MAX_BODY:
-        raise ValueError(f"a message of {len(body)} bytes")
+        raise ValueError(f"message too large: {len(body)} bytes")
     return _LENGTH.pack(len(body)) + body
 
 
@@ -48,7 +48,7 @@ def body_size(head: bytes | bytearray) -> int:
     """Return the length in the first four bytes; ``Unreadable`` if it is above ``MAX_BODY``."""
     (size,) = _LENGTH.unpack_from(head)
     if size > MAX_BODY:
-        raise Unreadable(f"a message of {size} bytes")
+        raise Unreadable(f"message too large: {size} bytes")
     return int(size)
 
 

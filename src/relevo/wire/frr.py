@@ -1,7 +1,7 @@
 """Builds the commands that give FRR our routes, and parses its replies. ``speakers.frr`` sends them to the vty sockets.
 
 Each route is a static route with a tag. Each distinct set of BGP attributes is an entry of the route-map ``relevo`` that matches
-this tag. They exist only in FRR's running configuration, so FRR forgets them when it ends:
+this tag. They exist only in FRR's running configuration, so they are lost when FRR exits:
 
     ip route 192.0.2.80/32 relevo-3fa2c1 tag 4210001
     !
@@ -26,12 +26,12 @@ from relevo.model.bgp import BgpRoute, Community
 from relevo.wire.communities import communities_of
 
 ROUTE_MAP: Final = "relevo"
-"""With ``redistribute static route-map relevo``, bgpd takes our static routes and no others."""
+"""With ``redistribute static route-map relevo``, bgpd redistributes our static routes and no others."""
 FIRST_TAG: Final = 4_210_000
 """The routes of route-map entry n have the tag ``FIRST_TAG + n``, for n from 1 to ``MAX_TAGS``."""
 MAX_TAGS: Final = 60_000
 MAX_ANSWER: Final = 4 << 20
-"""Bytes of a reply that are read."""
+"""Maximum size of a reply in bytes."""
 _STATIC: Final = re.compile(r"ip(?:v6)? route (\S+) (\S+) tag ([0-9]+)")
 _ENTRY: Final = re.compile(rf"route-map {ROUTE_MAP} permit ([0-9]{{1,5}})")
 _SET: Final = re.compile(r" set (community|large-community|metric|as-path prepend) (.+)")
@@ -39,9 +39,9 @@ _SEQUENCE: Final = re.compile(r"(?:permit|deny), sequence ([0-9]+)")
 _WARNING: Final = 1
 
 LAST_ENTRIES: Final = tuple(f"route-map {ROUTE_MAP} deny {MAX_TAGS + number}" for number in (1, 2, 3))
-"""Permanent entries that keep the route-map in existence. bgpd takes seconds to notice a new route-map (``bgp route-map
-delay-timer``), but notices a new entry at once. frr-reload.py removes entries one by one, with a vtysh for each: while it works
-on these three, Relevo has time to put its own entries back."""
+"""Permanent entries that keep the route-map in existence. bgpd takes seconds to detect a new route-map (``bgp route-map
+delay-timer``), but detects a new entry at once. frr-reload.py removes entries one by one, with a vtysh for each: while it works
+on these three, Relevo has time to restore its own entries."""
 
 Attributes = tuple[tuple[Community, ...], int | None, tuple[int, ...]]
 """The BGP attributes of a route: its communities, its MED, and the AS numbers that are prepended."""
@@ -133,7 +133,7 @@ def without_entry(number: int) -> str:
 def entries_in(running: str) -> dict[int, Attributes]:
     """Parse bgpd's running configuration; return the attributes that each entry of our route-map sets."""
     entries: dict[int, dict[str, str]] = {}
-    clauses: dict[str, str] | None = None  # of the entry being read; ``None`` inside another route-map
+    clauses: dict[str, str] | None = None  # those of the current entry; ``None`` inside another route-map
     for line in running.splitlines():
         if line.startswith("route-map "):
             header = _ENTRY.fullmatch(line)

@@ -1,12 +1,12 @@
-"""Encodes and decodes beats: UDP messages by which directors hear of each other even when VRRP's adverts do not get through.
+"""Encodes and decodes heartbeats: UDP messages that show that a peer is alive even when VRRP adverts are lost.
 
-    | tag: 32 bytes | Beat in MessagePack |
+    | tag: 32 bytes | ``Beat`` in MessagePack |
 
-A beat says that its sender is alive, and has a ``Stance`` for each of its virtual routers. Fields are encoded by position: a new
-field goes to the end of its class, with a default.
+A heartbeat has one ``Stance`` for each virtual router of its sender. Fields are encoded by position, so a new field must go at
+the end of its class, with a default.
 
-Beats are signed like hellos (``wire.signed_hello``), but their tag also covers the port, so that neither passes for the other.
-That module loads OpenSSL, and is therefore imported late: ``relevo check`` and a director without beats sign nothing.
+Heartbeats are signed like hellos (``wire.signed_hello``), but their tag also covers the port, so that neither can be mistaken for
+the other. That module loads OpenSSL and is imported lazily: ``relevo check`` and a node without heartbeats sign nothing.
 """
 
 from __future__ import annotations
@@ -21,59 +21,59 @@ import msgspec
 from relevo.model import VrrpInstance
 
 PORT: Final = 8850
-"""UDP port. Beats cannot share the port of hellos: the balancer reads that port, and may be busy for seconds."""
+"""UDP port. Heartbeats cannot share the hello port: the balancer process reads that one, and may be busy for seconds."""
 MAX_STANCES: Final = 64
-"""Virtual routers that a beat tells of: each is encoded and decoded ten times a second."""
+"""Maximum number of virtual routers in a heartbeat. Each is encoded and decoded ten times per second."""
 MAX_BEAT: Final = 10_240
-"""Bytes of a datagram that are read. ``MAX_STANCES`` with the longest IPv6 addresses must fit."""
+"""Maximum datagram size in bytes. ``MAX_STANCES`` entries with the longest IPv6 addresses must fit."""
 
 
 class Reach(enum.IntEnum):
-    """Who answers a director on the link of a virtual router; more is better."""
+    """Which hosts a node can reach on the link of a virtual router. A higher value is better."""
 
     NOBODY = 0
     NOT_ASKED = 1
-    """The director knows no host on the link, or has no address to ask from."""
+    """The node has no known host to probe on the link, or no source address for the probe."""
     NEIGHBOUR = 2
     WITNESS = 3
-    """The ``witness``, or without one the default gateway."""
+    """The ``witness``, or the default gateway if none is configured."""
 
 
 class Stance(msgspec.Struct, frozen=True, array_like=True):
-    """The state of one virtual router at the sender of a beat."""
+    """The state of one virtual router on the sender of a heartbeat."""
 
     router: int
-    """The number that ``router_of`` gives it."""
+    """The id from ``router_of``."""
     source: str
     """The source address of its adverts."""
     priority: int
     """The priority in its adverts; 0 if it would not take over."""
     master: bool = False
     misses_adverts: bool = False
-    """The master's adverts are missing, and only the master's beats keep this router from taking over."""
+    """The master's adverts are missing, and only the master's heartbeats keep this router from taking over."""
     follows: str = ""
-    """The ``source`` of the master, if the sender hears its beats."""
-    # The remaining fields are set only while a path between two directors is cut.
+    """The ``source`` of the master, if the sender receives its heartbeats."""
+    # The remaining fields are set only while a path between two nodes is down.
     reach: Reach | None = None
     together: bool | None = None
-    """Whether the ``counterpart`` answers on the link of this router."""
+    """Whether the ``counterpart`` replies to probes on the link of this router."""
     counterpart: str = ""
-    """The ``source`` of the director at the other end of that path."""
+    """The ``source`` of the node at the other end of that path."""
 
 
 class Beat(msgspec.Struct, frozen=True, array_like=True):
-    """One message from a director to another."""
+    """One heartbeat from a node to a peer."""
 
     clock: float
     """The sender's clock, in seconds from a random origin."""
     echo: float
-    """The sender's estimate of what the receiver's clock shows now."""
+    """The sender's estimate of the receiver's current clock."""
     echo_age_s: float
-    """How long ago the sender has read the receiver's clock."""
+    """Seconds since the sender last read the receiver's clock."""
     hears: bool
-    """The sender gets the receiver's beats, and accepts them."""
+    """The sender receives and accepts the receiver's heartbeats."""
     asks: bool
-    """The sender wants a beat in return at once."""
+    """The sender requests an immediate heartbeat in reply."""
     stances: tuple[Stance, ...] = ()
 
 
@@ -82,13 +82,13 @@ _decode = msgspec.msgpack.Decoder(Beat).decode
 
 
 def router_of(instance: VrrpInstance) -> int:
-    """Return the number by which directors know a virtual router: its name and its interface may differ between them."""
-    least = min((virtual.address for virtual in instance.addresses), default="")  # and so may the order of its addresses
+    """Return the cluster-wide id of a virtual router. Its name and its interface may differ between nodes."""
+    least = min((virtual.address for virtual in instance.addresses), default="")  # the order of the addresses may differ too
     return zlib.crc32(f"{instance.virtual_router_id} {least}".encode())
 
 
 def are_sound(stances: tuple[Stance, ...]) -> bool:
-    """Whether ``source``, ``follows`` and ``priority`` are valid in all stances. ``decode`` checks only their types."""
+    """Whether ``source``, ``follows`` and ``priority`` are valid in all entries. ``decode`` checks only their types."""
     try:
         for stance in stances:
             ip_address(stance.source)
@@ -99,18 +99,18 @@ def are_sound(stances: tuple[Stance, ...]) -> bool:
 
 
 def encode(beat: Beat, key: bytes, sender: str, receiver: str) -> bytes:
-    """Return the signed datagram for a beat; ``sender`` and ``receiver`` are IP addresses."""
+    """Return the signed datagram for a heartbeat; ``sender`` and ``receiver`` are IP addresses."""
     from relevo.wire.signed_hello import seal
 
     return seal(_encode(beat), key, sender, f"{receiver}:{PORT}")
 
 
 def decode(data: bytes, key: bytes, sender: str, receiver: str) -> Beat | None:
-    """Return the beat in a datagram; ``None`` if it is signed with another key, or malformed."""
+    """Return the heartbeat in a datagram; ``None`` if it is malformed or signed with a different key."""
     from relevo.wire.signed_hello import unseal
 
     body = unseal(data, key, sender, f"{receiver}:{PORT}")
     try:
         return None if body is None else _decode(body)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # without a key anybody may have sent it
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # without a key, any host can send one
         return None

@@ -1,6 +1,6 @@
-"""The hello, a periodic UDP message in which a director tells the others its services, its routes and its problems.
+"""The hello: a periodic UDP message in which a node reports its services, routes and problems to its peers.
 
-A hello must fit one Ethernet frame, so its texts and lists have limits. ``wire.signed_hello`` encodes and signs it.
+A hello must fit in one Ethernet frame, so its texts and lists are limited. ``wire.signed_hello`` encodes and signs it.
 """
 
 from __future__ import annotations
@@ -12,41 +12,41 @@ import msgspec
 from relevo.model.reason import Reason
 
 PORT: Final = 8849
-"""UDP port, next to that of connection synchronisation."""
+"""UDP port, next to the connection sync port."""
 MAX_NAMED: Final = 16
-"""Prefixes that a message names; ``routes`` counts all."""
+"""Maximum number of prefixes in ``announced``. ``routes`` counts all of them."""
 MAX_TEXT: Final = 160
-"""Bytes of ``Hello.worst``."""
+"""Maximum size of ``Hello.worst`` in bytes."""
 MAX_MASTERS: Final = 8
-"""Instances that a message names as master, each with ``MAX_NAME`` bytes."""
+"""Maximum number of instances in ``masters``. Each name has at most ``MAX_NAME`` bytes."""
 MAX_NAME: Final = 24
 MAX_DEPARTURES: Final = 4
-"""Reasons that a message gives for virtual routers that were given up."""
+"""Maximum number of step-down reasons in a message."""
 MAX_HELLO: Final = 1400
-"""Longest message: it fits an Ethernet frame."""
+"""Maximum message size in bytes, which fits in an Ethernet frame."""
 
 
 class Departure(msgspec.Struct, frozen=True, array_like=True):
-    """Why a director gave up some virtual routers, of which it has not been master since."""
+    """Why a node stepped down from some virtual routers. It has not been their master since."""
 
     routers: bytes
-    """Their VRIDs, a byte each."""
+    """Their VRIDs, one byte each."""
     why: Reason
     ago_s: float
-    """An age instead of a time, because the clocks of directors differ."""
+    """An age instead of a timestamp, because the clocks of the nodes differ."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """The state of one director.
+    """The state of one node.
 
-    Fields are encoded by position, and two releases run side by side during an update. A new field therefore goes to the end,
+    Fields are encoded by position, and two releases run side by side during an upgrade. A new field must therefore go at the end,
     with a default; older releases skip it.
     """
 
     name: str
-    """The director's ``router_id``."""
+    """The node's ``router_id``."""
     started_at: float
-    """Unix seconds. Together with ``number`` it only grows, so that a receiver can ignore old messages."""
+    """Unix time. The pair of this and ``number`` only increases, so that a receiver can ignore old messages."""
     number: int
     services: str = ""
     """A digest of the services that the configuration declares."""
@@ -55,26 +55,26 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     routes: int = 0
     announced: tuple[str, ...] = ()
     connections: int = 0
-    """Connections that its services have got since they were made."""
+    """The number of connections that its services have received since they were created."""
     level: str = ""
-    """How bad its worst problem is, as ``relevo status`` says it; empty from a release that does not say."""
+    """The level of its worst problem, as in ``relevo status``; empty from a release that does not send it."""
     problems: int = 0
     worst: str = ""
-    """The worst problem in words."""
+    """The worst problem as text."""
     masters: tuple[str, ...] = ()
-    """The names of up to ``MAX_MASTERS`` instances that are master at this director."""
+    """The names of up to ``MAX_MASTERS`` instances that are master on this node."""
     why: Reason | None = None
-    """The worst problem as a value, if a message has room for it."""
+    """The worst problem as a structured value, if the message has room for it."""
     departures: tuple[Departure, ...] = ()
-    """The latest first, as far as a message has room for them."""
+    """The most recent first, as many as fit in the message."""
     ending: Reason | None = None
-    """Why the daemon ends, from the beginning of a stop on."""
+    """Why the daemon is stopping; set from the start of the shutdown."""
     beats: bool = False
-    """Whether its director sends beats (``wire.heartbeat``)."""
+    """Whether the node sends heartbeats (``wire.heartbeat``)."""
 
 
 def shortened(text: str, length: int) -> str:
-    """Cut a text to ``length`` bytes of UTF-8, with an ellipsis where it is cut."""
+    """Truncate a text to ``length`` bytes of UTF-8, ending in an ellipsis if it was too long."""
     content = text.encode(errors="replace")
     if len(content) <= length:
         return text

@@ -10,7 +10,7 @@ import msgspec
 IPV4_HEADER: Final = struct.Struct("!BBHHHBBH4s4s")
 """Version and header length, TOS, total length, identification, fragment, TTL, protocol, checksum, source, destination."""
 MIN_HEADER: Final = IPV4_HEADER.size
-IPV4_VERSION_AND_LENGTH: Final = 0x45  # of a header without options
+IPV4_VERSION_AND_LENGTH: Final = 0x45  # for a header without options
 IPV4_CHECKSUM_AT: Final = 10
 IPV6_HEADER: Final = struct.Struct("!B3xHBB16s16s")
 """Version (in the upper four bits), payload length, next header, hop limit, source, destination."""
@@ -36,7 +36,7 @@ def decode_ipv4(data: bytes) -> Ipv4Packet | None:
     return Ipv4Packet(dotted(data[12:16]), dotted(data[16:20]), data[8], data[header:total])
 
 
-# Each advert has some addresses. These take half the time of ``ipaddress``, which would check them again.
+# These run for every address in every advert. They take half the time of ``ipaddress``, which would validate again.
 
 
 def dotted(address: bytes) -> str:

@@ -1,6 +1,6 @@
-"""Generic netlink messages of IPVS: records, and the attributes that they are on the wire (linux/ip_vs.h).
+"""The generic netlink messages of IPVS: records, and their encoding as attributes (linux/ip_vs.h).
 
-The records have every field that the kernel knows, so that a listing also shows services of other programs. ``planes.ipvs``
+The records have every field that the kernel supports, so that a listing also shows services of other programs. ``planes.ipvs``
 converts them to Relevo's model.
 
 A command has up to two groups of attributes. To add a server, the first names its service:
@@ -8,8 +8,8 @@ A command has up to two groups of attributes. To add a server, the first names i
     NEW_DEST   SERVICE  AF=2  PROTOCOL=6  ADDR=192.0.2.10  PORT=80
                DEST     ADDR=10.0.0.1  PORT=8080  ADDR_FAMILY=2  FWD_METHOD=0  WEIGHT=1  U_THRESH=0  L_THRESH=0
 
-Widths and byte orders differ from attribute to attribute: numbers are in the machine's order, ports in that of the network, and
-the port of a synchronisation daemon is in the machine's order again.
+Widths and byte orders differ between attributes: numbers are in host byte order and ports in network byte order, except that
+the port of a sync daemon is in host byte order.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SCTP: Final = 132
 
 
 class Command(enum.IntEnum):
-    """Commands. An item of a dump has the number of the command that would create it."""
+    """IPVS commands. An item in a dump has the number of the command that would create it."""
 
     NEW_SERVICE = 1
     SET_SERVICE = 2
@@ -58,7 +58,7 @@ class Command(enum.IntEnum):
 PERSISTENT: Final = 0x1
 ONE_PACKET: Final = 0x4
 SCHEDULER_FLAGS: Final = (0x8, 0x10, 0x20)
-"""What they mean is up to the scheduler: ``sh-fallback`` and ``mh-fallback`` are both the first."""
+"""Their meaning depends on the scheduler: ``sh-fallback`` and ``mh-fallback`` both use the first."""
 _SETTABLE: Final = PERSISTENT | ONE_PACKET | sum(SCHEDULER_FLAGS)
 
 
@@ -165,7 +165,7 @@ class Daemon(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Timeouts(msgspec.Struct, frozen=True):
-    """Idle time-outs in seconds of TCP connections, of TCP after a FIN, and of UDP; 0 in a request changes nothing."""
+    """Idle timeouts in seconds for TCP connections, TCP after a FIN, and UDP. In a request, 0 changes nothing."""
 
     tcp_s: int = 0
     tcp_fin_s: int = 0
@@ -203,7 +203,7 @@ _U32: Final = struct.Struct("=I")
 _I32: Final = struct.Struct("=i")
 _PORT: Final = struct.Struct("!H")
 _FLAGS: Final = struct.Struct("=II")
-"""``struct ip_vs_flags``: flags, and a mask of those that count."""
+"""``struct ip_vs_flags``: flags, and a mask of the flags to change."""
 _NETMASK: Final = {AF_INET: struct.Struct("!I"), AF_INET6: _U32}  # a mask in network order, or a prefix length
 
 # -- requests ---------------------------------------------------------------------------------------------------------
@@ -217,7 +217,7 @@ def encode_service_key(identity: Identity) -> bytes:
 def encode_service(service: Service) -> bytes:
     """Return the attributes that create or change a service. The kernel requires all of them, persistent or not."""
     body = _service_key(service.identity) + text(_SVC_SCHED_NAME, service.scheduler)
-    # The mask names every flag that can be set, so that one that is missing in ``flags`` is switched off.
+    # The mask includes every settable flag, so that any that is missing from ``flags`` is cleared.
     body += attribute(_SVC_FLAGS, _FLAGS.pack(service.flags & _SETTABLE, _SETTABLE)) + u32(_SVC_TIMEOUT, service.timeout_s)
     body += attribute(_SVC_NETMASK, _NETMASK[service.identity.family].pack(service.netmask))
     if service.engine:
@@ -235,7 +235,7 @@ def encode_destination(identity: Identity, destination: Destination) -> bytes:
     body = _destination_key(destination.address, destination.port) + u32(_DEST_FWD_METHOD, destination.method)
     body += attribute(_DEST_WEIGHT, _I32.pack(destination.weight))
     body += u32(_DEST_U_THRESH, destination.upper_threshold) + u32(_DEST_L_THRESH, destination.lower_threshold)
-    if destination.method == Method.TUNNEL:  # left out they mean IPIP, as kernels before 5.3 have it alone
+    if destination.method == Method.TUNNEL:  # omitting them means IPIP, the only type before Linux 5.3
         body += attribute(_DEST_TUN_TYPE, _U8.pack(destination.tunnel_type))
         body += attribute(_DEST_TUN_PORT, _PORT.pack(destination.tunnel_port))
         body += attribute(_DEST_TUN_FLAGS, _U16.pack(destination.tunnel_flags))
@@ -244,7 +244,7 @@ def encode_destination(identity: Identity, destination: Destination) -> bytes:
 
 def encode_daemon(daemon: Daemon) -> bytes:
     """Return the attributes that start a synchronisation daemon."""
-    # What is left out is up to the kernel.
+    # The kernel uses its defaults for omitted attributes.
     body = u32(_DAEMON_STATE, daemon.state) + text(_DAEMON_MCAST_IFN, daemon.interface) + u32(_DAEMON_SYNC_ID, daemon.sync_id)
     if daemon.max_length:
         body += attribute(_DAEMON_SYNC_MAXLEN, _U16.pack(daemon.max_length))
@@ -252,7 +252,7 @@ def encode_daemon(daemon: Daemon) -> bytes:
         group = ip_address(daemon.group)
         body += attribute(_DAEMON_MCAST_GROUP if group.version == 4 else _DAEMON_MCAST_GROUP6, group.packed)
     if daemon.port:
-        body += attribute(_DAEMON_MCAST_PORT, _U16.pack(daemon.port))  # the machine's order, unlike every other port
+        body += attribute(_DAEMON_MCAST_PORT, _U16.pack(daemon.port))  # host byte order, unlike every other port
     if daemon.ttl:
         body += attribute(_DAEMON_MCAST_TTL, _U8.pack(daemon.ttl))
     return nested(_DAEMON, body)
@@ -264,7 +264,7 @@ def encode_daemon_key(state: int) -> bytes:
 
 
 def encode_timeouts(timeouts: Timeouts) -> bytes:
-    """Return the attributes that change time-outs."""
+    """Return the attributes that change timeouts."""
     return u32(_TIMEOUT_TCP, timeouts.tcp_s) + u32(_TIMEOUT_TCP_FIN, timeouts.tcp_fin_s) + u32(_TIMEOUT_UDP, timeouts.udp_s)
 
 
@@ -277,16 +277,16 @@ def _service_key(identity: Identity) -> bytes:
 
 
 def _destination_key(address: str, port: int) -> bytes:
-    family = AF_INET6 if ":" in address else AF_INET  # behind a tunnel it may differ from that of the service
+    family = AF_INET6 if ":" in address else AF_INET  # with a tunnel it may differ from the service's family
     key = attribute(_DEST_ADDR, ip_address(address).packed) + attribute(_DEST_PORT, _PORT.pack(port))
     return key + attribute(_DEST_ADDR_FAMILY, _U16.pack(family))
 
 
-# -- answers ----------------------------------------------------------------------------------------------------------
+# -- replies ----------------------------------------------------------------------------------------------------------
 
 
 def read_service(body: memoryview) -> Service:
-    """Decode one item of a dump of services, or the answer to GET_SERVICE."""
+    """Decode one item of a dump of services, or the reply to GET_SERVICE."""
     attrs = _group(body, _SERVICE)
     family = _read_family(attrs, _SVC_AF)
     if _SVC_FWMARK in attrs:  # such a service has no protocol, address and port
@@ -351,13 +351,13 @@ def read_daemon(body: memoryview) -> Daemon:
 
 
 def read_timeouts(body: memoryview) -> Timeouts:
-    """Decode the answer to GET_CONFIG."""
+    """Decode the reply to GET_CONFIG."""
     attrs = attributes(body)
     return Timeouts(*(_number(attrs, kind, _U32) for kind in (_TIMEOUT_TCP, _TIMEOUT_TCP_FIN, _TIMEOUT_UDP)))
 
 
 def read_info(body: memoryview) -> Info:
-    """Decode the answer to GET_INFO."""
+    """Decode the reply to GET_INFO."""
     attrs = attributes(body)
     return Info(_number(attrs, _INFO_VERSION, _U32), _number(attrs, _INFO_CONN_TAB_SIZE, _U32))
 
@@ -376,7 +376,7 @@ def _required(attrs: Mapping[int, memoryview], kind: int) -> memoryview:
 
 
 def _number(attrs: Mapping[int, memoryview], kind: int, form: struct.Struct) -> int:
-    """Return the first number of an attribute that has this ``form``."""
+    """Return the first number in an attribute with the layout ``form``."""
     value = _required(attrs, kind)
     if len(value) != form.size:
         raise Malformed(Fault.SIZE, f"attribute {kind}")
@@ -384,7 +384,7 @@ def _number(attrs: Mapping[int, memoryview], kind: int, form: struct.Struct) -> 
 
 
 def _optional(attrs: Mapping[int, memoryview], kind: int, form: struct.Struct) -> int:
-    """Return a number that older kernels do not send, 0 without one."""
+    """Return a number that older kernels do not send; 0 if it is missing."""
     return _number(attrs, kind, form) if kind in attrs else 0
 
 
@@ -413,7 +413,7 @@ def _read_counters(attrs: Mapping[int, memoryview], wide: int, narrow: int) -> C
 
 
 def _counter(attrs: Mapping[int, memoryview], kind: int) -> int:
-    """Return a counter of either width: of the 32-bit ones, those of bytes have 64."""
+    """Return a counter of either width. The byte counters have 64 bits even in the 32-bit statistics."""
     value = attrs.get(kind, b"")
     if len(value) not in (0, 4, 8):
         raise Malformed(Fault.SIZE, f"counter {kind}")

@@ -3,7 +3,7 @@
     Pro FromIP   FPrt ToIP     TPrt DestIP   DPrt State       Expires PEName PEData
     TCP 0A010002 CEE8 0A010064 0050 0A02020C 1F90 ESTABLISHED     899
 
-``ip_vs_conn_sync`` has the origin of each connection, LOCAL or SYNC, in front of the seconds.
+``ip_vs_conn_sync`` has the origin of each connection, LOCAL or SYNC, before the expiry time.
 """
 
 from __future__ import annotations
@@ -16,7 +16,9 @@ _LEAST_FIELDS: Final = 9
 
 
 class ConnectionLine(NamedTuple):
-    """One line. ``protocol`` is TCP, UDP, SCTP or IP; ``virtual`` of a firewall mark's template is the mark as an address."""
+    """One connection. ``protocol`` is TCP, UDP, SCTP or IP. In a firewall-mark template, ``virtual`` is the mark as an
+    address.
+    """
 
     protocol: str
     client: str
@@ -34,11 +36,11 @@ class ConnectionLine(NamedTuple):
 def read_connections(lines: Iterable[str]) -> Iterator[ConnectionLine]:
     """Yield the connections of the list; other lines are skipped.
 
-    The kernel writes the list while connections come and go. A line that cannot be read costs that line alone.
+    The kernel generates the list while connections change. A malformed line does not affect the other lines.
     """
     for line in lines:
         fields = line.split()
-        if len(fields) < _LEAST_FIELDS or fields[0] == "Pro":  # the line above the columns
+        if len(fields) < _LEAST_FIELDS or fields[0] == "Pro":  # the header line
             continue
         try:
             yield ConnectionLine(

@@ -1,4 +1,4 @@
-"""Wire format of the kernel's IPVS synchronisation: version 1 is encoded and decoded, version 0 is decoded.
+"""Wire format of the kernel's IPVS connection sync: version 1 is encoded and decoded, version 0 is decoded.
 
 A message is a header and up to 255 entries, each a connection or a persistence template (net/netfilter/ipvs/ip_vs_sync.c). All
 numbers are in network order:
@@ -12,11 +12,11 @@ numbers are in network order:
     |        state        |     client port     |
     |    virtual port     |     server port     |
     |               firewall mark               |
-    |            time-out in seconds            |
+    |            timeout in seconds             |
     |    client, virtual and server address     |   4 or 16 bytes each
     |  option  |  length  |  data …             |
 
-Messages are not authenticated. What an entry may change in a table is left to the caller.
+Messages are not authenticated. The caller decides which changes an entry may make to a connection table.
 """
 
 from __future__ import annotations
@@ -31,20 +31,20 @@ import msgspec
 GROUP: Final = "224.0.0.81"
 PORT: Final = 8848
 MAX_LENGTH: Final = 1472
-"""Bytes of the longest message that the kernel sends by default: an Ethernet frame less IP and UDP headers."""
+"""The kernel's default maximum message size in bytes: an Ethernet frame minus the IP and UDP headers."""
 MAX_ENTRIES: Final = 255
 """The entry counter has 8 bits, and the kernel's sender does not check it for overflow."""
 MAX_SECONDS: Final = 2_678_400
-"""No sensible time-out is longer than 31 days; ipvsadm sets none."""
+"""The maximum timeout: 31 days. ipvsadm does not set longer ones."""
 
 # Flags of a connection (IP_VS_CONN_F_…). The lowest three bits are the forwarding method.
 NO_OUTPUT: Final = 0x0080
-"""The server's answers do not pass here."""
+"""The server's replies do not pass through the load balancer."""
 INACTIVE: Final = 0x0100
 OUT_SEQUENCE: Final = 0x0200
 IN_SEQUENCE: Final = 0x0400
 NO_CLIENT_PORT: Final = 0x0800
-"""The client's port is not known yet: a data connection of FTP."""
+"""The client's port is not known yet, as for an FTP data connection."""
 TEMPLATE: Final = 0x1000
 ONE_PACKET: Final = 0x2000
 
@@ -54,7 +54,7 @@ SCTP: Final = 132
 _STATES: Final = {TCP: 11, UDP: 1, SCTP: 14}
 """Number of states of each protocol."""
 _TEMPLATE_STATES: Final = {0: 2, TCP: 2, UDP: 2, SCTP: 2}
-"""Number of states of a template. Templates of firewall marks have the protocol 0."""
+"""Number of states of a template. Templates of firewall marks have protocol 0."""
 
 _HEADER: Final = struct.Struct("!BBHBBH")
 _ENTRY: Final = struct.Struct("!BBHIHHHHII")
@@ -64,7 +64,7 @@ _LENGTH_MASK: Final = 0x0FFF
 _VERSION_SHIFT: Final = 12
 _OPTION_SEQUENCE, _OPTION_DATA, _OPTION_NAME = 1, 2, 3
 _IGNORABLE: Final = 0x40
-"""Set in the type of an option that a receiver may skip if it does not know it."""
+"""Set in the type of an option that a receiver may skip if it does not support it."""
 _SEQUENCE_SIZE: Final = 24
 _MAX_ENGINE_NAME: Final = 16
 
@@ -74,7 +74,7 @@ class SyncRefusal(enum.StrEnum):
 
     TRUNCATED = "truncated"
     SIZE = "size"
-    """The size in the header is not that of the datagram."""
+    """The size in the header differs from the size of the datagram."""
     SYNC_ID = "sync_id"
     TYPE = "type"
     VERSION = "entry_version"
@@ -87,10 +87,10 @@ class SyncRefusal(enum.StrEnum):
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """One connection. Addresses are packed, all of one family; ``seconds`` is its whole time-out, 0 for the state's default.
+    """One connection. Addresses are packed, all of one family. ``seconds`` is its full timeout, 0 for the state's default.
 
-    A template of a firewall mark has the mark as its ``virtual`` address: 0.0.0.7 for mark 7. ``engine`` and ``engine_data`` are
-    of a persistence engine (``sip``); ``sequence`` corrects TCP's sequence numbers where FTP is translated.
+    A firewall-mark template has the mark as its ``virtual`` address: 0.0.0.7 for mark 7. ``engine`` and ``engine_data`` belong to
+    a persistence engine (``sip``). ``sequence`` adjusts TCP sequence numbers for FTP through NAT.
     """
 
     protocol: int
@@ -121,7 +121,7 @@ class Received(NamedTuple):
     refused: list[SyncRefusal]
 
     def add(self, entry: Entry | SyncRefusal) -> None:
-        """Take an entry, or why there is none."""
+        """Add an entry, or the reason why it was dropped."""
         if isinstance(entry, SyncRefusal):
             self.refused.append(entry)
         else:
@@ -159,10 +159,10 @@ def _options(entry: Entry) -> bytes:
 
 
 def assemble(sync_id: int, entries: Iterable[bytes], max_length: int = MAX_LENGTH) -> Iterator[bytes]:
-    """Yield messages of encoded entries, as few as ``max_length`` bytes a message allow."""
+    """Pack encoded entries into as few messages of at most ``max_length`` bytes as possible."""
     body, count = b"", 0
     for entry in entries:
-        padding = bytes(-len(body) % 4)  # before the entry: the last one of a message has none behind it
+        padding = bytes(-len(body) % 4)  # padding precedes the entry, so the last entry of a message has none after it
         if count and (count == MAX_ENTRIES or _HEADER.size + len(body) + len(padding) + len(entry) > max_length):
             yield _message(sync_id, body, count)
             body, count, padding = b"", 0, b""
@@ -186,7 +186,7 @@ def decode(message: bytes, sync_id: int = 0) -> Received:
     """
     if len(message) < _HEADER_0.size:
         return Received([], [SyncRefusal.TRUNCATED])
-    count_0, their_id, size = _HEADER_0.unpack_from(message)  # id and size are where version 1 has them
+    count_0, their_id, size = _HEADER_0.unpack_from(message)  # id and size have the same offsets in version 1
     if size != len(message):
         return Received([], [SyncRefusal.SIZE])
     if sync_id and their_id != sync_id:
@@ -202,7 +202,7 @@ def _decode_1(message: bytes, count: int) -> Received:
     received = Received([], [])
     start = _HEADER.size
     for _ in range(count):
-        start = (start + 3) & ~3  # entries are aligned to four bytes; their lengths leave the padding out
+        start = (start + 3) & ~3  # entries are aligned to four bytes; their lengths exclude the padding
         addresses = start + _ENTRY.size
         if addresses > len(message):
             received.add(SyncRefusal.TRUNCATED)
@@ -218,7 +218,7 @@ def _decode_1(message: bytes, count: int) -> Received:
             fault = SyncRefusal.ENTRY_LENGTH
         elif end > len(message):
             fault = SyncRefusal.TRUNCATED
-        if fault is not None:  # where the next entry begins is not known
+        if fault is not None:  # the start of the next entry is unknown
             received.add(fault)
             break
         received.add(_entry(fields, message[addresses:options], message[options:end]))
@@ -244,7 +244,7 @@ def _entry(fields: tuple[int, ...], addresses: bytes, options: bytes) -> Entry |
         seconds=seconds,
         mark=mark,
     )
-    if options:  # of FTP and of persistence engines: few entries have any, and a flood of entries must cost little
+    if options:  # only for FTP and persistence engines; skipping this keeps a flood of entries cheap
         values = _read_options(options)
         if values is None:
             return SyncRefusal.OPTION
@@ -260,7 +260,7 @@ def _entry(fields: tuple[int, ...], addresses: bytes, options: bytes) -> Entry |
 def check(entry: Entry) -> SyncRefusal | None:
     """Return why an entry is invalid, ``None`` when it is valid."""
     template = entry.flags & TEMPLATE
-    # No kernel sends such entries, and new ones refuse them too.
+    # No kernel sends such entries, and recent kernels reject them too.
     if entry.flags & ONE_PACKET or (template and entry.flags & NO_CLIENT_PORT):
         return SyncRefusal.FLAGS
     states = _TEMPLATE_STATES.get(entry.protocol) if template else _STATES.get(entry.protocol)
@@ -297,11 +297,11 @@ _HEADER_0: Final = struct.Struct("!BBH")
 _ENTRY_0: Final = struct.Struct("!BBHHH4s4s4sHH")
 """Reserved, protocol, ports and addresses of client, virtual server and server, flags, state."""
 _TEMPLATE_0_S: Final = 180
-"""Time-out that the kernel gives to a template without one."""
+"""The timeout that the kernel assigns to a template without one."""
 
 
 def _decode_0(message: bytes, count: int) -> Received:
-    """Version 0 has IPv4 only and no time-outs. Its sequence data is in the sender's byte order, and is ignored."""
+    """Version 0 has IPv4 only and no timeouts. Its sequence data is in the sender's byte order, and is ignored."""
     received = Received([], [])
     start = _HEADER_0.size
     for _ in range(count):

@@ -1,13 +1,13 @@
-"""Neighbour discovery (RFC 4861): for IPv6 what ``wire.arp`` is for IPv4.
+"""Neighbour Discovery (NDP, RFC 4861): the IPv6 counterpart of ``wire.arp``.
 
-A new master sends a ``neighbour_advertisement`` for each virtual address (RFC 9568 §8.2.2). ``probe`` asks who has an address,
-and ``read_claim`` decodes the advertisements of other hosts. Both kinds of messages have one layout (§4.3, §4.4):
+A new master sends a ``neighbour_advertisement`` for each VIP (RFC 9568 §8.2.2). ``probe`` builds a neighbour solicitation,
+and ``read_claim`` decodes the advertisements of other hosts. Both message types have the same layout (§4.3, §4.4):
 
       0          1          2          3
     |   type   |    0     |      checksum       |   ICMPv6
     | R S O               0                     |   flags of an advertisement: router, solicited, override
     |         target address: 16 bytes          |
-    |   type   |    1     |  hardware address   |   one option; its length is in units of 8 bytes
+    |   type   |    1     |     MAC address     |   one option; its length is in units of 8 bytes
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ _NEIGHBOUR_SOLICITATION, NEIGHBOUR_ADVERTISEMENT = 135, 136
 _ROUTER, _SOLICITED, _OVERRIDE = 1 << 31, 1 << 30, 1 << 29
 _SOURCE_OPTION, _TARGET_OPTION = bytes((1, 1)), bytes((2, 1))
 _HOP_LIMIT: Final = 255
-"""Each router lowers the hop limit, so a message that has this one comes from the link itself (§3.1)."""
+"""Each router decrements the hop limit, so a message with this value comes from the local link (§3.1)."""
 _ALL_NODES: Final = IPv6Address("ff02::1").packed
 _SOLICITED_NODE_PREFIX: Final = IPv6Address("ff02::1:ff00:0").packed[:13]
 _LINK_LOCAL_PREFIX: Final = IPv6Address("fe80::").packed[:8]
 
 _ETHERNET: Final = struct.Struct("!6s6sH")  # destination, source, type
 _PSEUDO_HEADER: Final = struct.Struct("!16s16sII")  # source, destination, length, next header (RFC 8200 §8.1)
-_MESSAGE: Final = struct.Struct("!BxHI16s2s6s")  # type, checksum, flags, target, head of the option, hardware address
+_MESSAGE: Final = struct.Struct("!BxHI16s2s6s")  # type, checksum, flags, target, option header, MAC address
 
 
 def neighbour_advertisement(hardware_address: bytes, address: str, *, router: bool = False) -> bytes:
-    """Build the Ethernet frame that tells all nodes of a link that ``address`` is at ``hardware_address`` (§7.2.6).
+    """Build the Ethernet frame that advertises to all nodes on a link that ``address`` is at ``hardware_address`` (§7.2.6).
 
     A sender that forwards packets must set ``router``, or hosts remove it from their default routers (§7.2.5).
     """
@@ -48,9 +48,9 @@ def neighbour_advertisement(hardware_address: bytes, address: str, *, router: bo
 
 
 def probe(hardware_address: bytes, address: str) -> bytes:
-    """Build the Ethernet frame that asks who has ``address``, from the link-local address of ``hardware_address``.
+    """Build a neighbour solicitation for ``address``, sent from the link-local address of ``hardware_address``.
 
-    Duplicate address detection asks from ``::``, but the answer to that goes to all nodes, which would believe it (§7.2.4).
+    Duplicate address detection sends from ``::``, but the reply to that goes to all nodes, which would cache it (§7.2.4).
     """
     target = IPv6Address(address).packed
     message = _MESSAGE.pack(_NEIGHBOUR_SOLICITATION, 0, 0, target, _SOURCE_OPTION, hardware_address)
@@ -60,7 +60,7 @@ def probe(hardware_address: bytes, address: str) -> bytes:
 
 
 def _frame(message: bytes, hardware_address: bytes, *, source: bytes, group: bytes) -> bytes:
-    """Fill in the checksum of a message to a multicast group, and put the headers of Ethernet and IPv6 before it."""
+    """Fill in the checksum of a message to a multicast group, and prepend the Ethernet and IPv6 headers."""
     checksum = internet_checksum(_PSEUDO_HEADER.pack(source, group, len(message), ICMPV6) + message)
     ethernet = _ETHERNET.pack(b"\x33\x33" + group[-4:], hardware_address, ETHERTYPE)  # RFC 2464 §7
     ip = IPV6_HEADER.pack(6 << 4, len(message), ICMPV6, _HOP_LIMIT, source, group)
@@ -68,7 +68,7 @@ def _frame(message: bytes, hardware_address: bytes, *, source: bytes, group: byt
 
 
 def read_claim(packet: bytes) -> Claim | None:
-    """Decode an IPv6 packet; ``None`` unless it is a neighbour advertisement from this link with a hardware address."""
+    """Decode an IPv6 packet; ``None`` unless it is a neighbour advertisement from this link with a MAC address."""
     if len(packet) < IPV6_HEADER.size + _MESSAGE.size:
         return None
     version, _length, protocol, hop_limit, _source, _destination = IPV6_HEADER.unpack_from(packet)

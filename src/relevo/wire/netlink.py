@@ -1,13 +1,13 @@
 """Netlink framing: messages, attributes, generic netlink headers. The modules of each family interpret them.
 
-A datagram is a row of messages, a message ends with a row of attributes, and the value of an attribute may be attributes again:
+A datagram is a sequence of messages. A message ends with a sequence of attributes, which may be nested:
 
     0        4      6       8          12     16
     | length | type | flags | sequence | port | header of the family | attributes …     struct nlmsghdr
     | length 2 | type 2 | value | padding to 4 bytes |                                  struct nlattr
 
-Format: include/uapi/linux/netlink.h and genetlink.h. Numbers are in host order (little endian on every machine that Relevo
-runs on). The kernel's answers are checked like any other input.
+Format: include/uapi/linux/netlink.h and genetlink.h. Numbers are in host order (little endian on every platform that Relevo
+runs on). The kernel's replies are validated like any other input.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import struct
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-# Flags of messages (NLM_F_…). The upper ones mean one thing in a request to list, and another in a request to create.
+# Message flags (NLM_F_…). The upper bits have different meanings in dump requests and in create requests.
 REQUEST: Final = 0x1
 ACK: Final = 0x4
 DUMP: Final = 0x300
@@ -26,13 +26,13 @@ CREATE: Final = 0x400
 _EXCLUSIVE: Final = 0x200
 
 LIST: Final = REQUEST | DUMP
-"""Asks for everything: the answer is many messages, and then DONE."""
+"""Flags of a dump request. The reply is any number of messages, followed by DONE."""
 ASK: Final = REQUEST | ACK
-"""Asks for one thing, or changes one. The answer ends with an ERROR, whose number is 0 if all went well."""
+"""Flags of a request that gets or changes one object. The reply ends with an ERROR message, whose code is 0 on success."""
 ADD: Final = ASK | CREATE | _EXCLUSIVE
-"""Adds a thing; EEXIST if it is there already."""
+"""Flags of a request that adds an object. It fails with EEXIST if the object exists."""
 INTERRUPTED: Final = 0x10
-"""Of an answer: the dump is inconsistent, something changed meanwhile (NLM_F_DUMP_INTR)."""
+"""Set in a reply if the dump is inconsistent because of a concurrent change (NLM_F_DUMP_INTR)."""
 
 # Message types.
 ERROR: Final = 2
@@ -42,7 +42,7 @@ LEAST_FAMILY: Final = 0x10
 
 NESTED: Final = 0x8000
 _TYPE_MASK: Final = 0x3FFF
-"""An attribute's type without NESTED and NLA_F_NET_BYTEORDER, which some families set in answers and others do not."""
+"""An attribute's type without NESTED and NLA_F_NET_BYTEORDER, which some families set in replies and others do not."""
 
 CONTROLLER: Final = 0x10
 """Message type of the generic netlink controller, which lists the other families."""
@@ -59,21 +59,21 @@ HEADERS: Final = _HEADER.size + _GENERIC.size
 
 
 class Fault(enum.StrEnum):
-    """Defect of an answer. The values are names in logs and tests; they do not change."""
+    """The defect in a reply. The values appear in logs and tests, and must not change."""
 
     TRUNCATED = "truncated"
     """A header, or the length in it, goes beyond the end."""
     LENGTH = "length"
     """A length is shorter than its own header."""
     SIZE = "attribute_size"
-    """The size of an attribute is not that of its type."""
+    """The size of an attribute does not match its type."""
     MISSING = "missing_attribute"
     VALUE = "value"
     """An attribute has a valid size and an impossible value."""
 
 
 class Malformed(ValueError):
-    """An answer that cannot be decoded."""
+    """A reply that cannot be decoded."""
 
     def __init__(self, fault: Fault, what: str = "") -> None:
         super().__init__(f"{fault.value}{f': {what}' if what else ''}")
@@ -93,13 +93,13 @@ class Message(NamedTuple):
 
 
 def request(family: int, flags: int, sequence: int, command: int, version: int, body: bytes) -> bytes:
-    """Return a generic netlink request; ``body`` is attributes."""
+    """Return a generic netlink request; ``body`` contains the attributes."""
     return message(family, REQUEST | flags, sequence, _GENERIC.pack(command, version, 0) + body)
 
 
 def message(kind: int, flags: int, sequence: int, body: bytes) -> bytes:
-    """Return a request of another family than generic netlink; ``body`` is the family's header and attributes."""
-    return _HEADER.pack(_HEADER.size + len(body), kind, flags, sequence, 0) + body  # the kernel knows the port of the socket
+    """Return a request for a family other than generic netlink. ``body`` is the family's header and attributes."""
+    return _HEADER.pack(_HEADER.size + len(body), kind, flags, sequence, 0) + body  # the kernel fills in the socket's port id
 
 
 def messages(datagram: bytes) -> Iterator[Message]:
@@ -107,7 +107,7 @@ def messages(datagram: bytes) -> Iterator[Message]:
     rest = memoryview(datagram)
     while rest:
         length, kind, flags, sequence, _ = unpack(_HEADER, rest, "message header")
-        if length < _HEADER.size:  # the next message would begin in this one, or be this one again without end
+        if length < _HEADER.size:  # otherwise the next message would overlap this one, or the loop would never end
             raise Malformed(Fault.LENGTH, "message")
         if length > len(rest):
             raise Malformed(Fault.TRUNCATED, "message")
@@ -116,7 +116,7 @@ def messages(datagram: bytes) -> Iterator[Message]:
 
 
 def unpack(header: struct.Struct, data: memoryview, what: str) -> tuple[Any, ...]:
-    """Return the fields of the header at the start of ``data``; ``Malformed``, which names ``what``, if it is cut off."""
+    """Return the fields of the header at the start of ``data``. Raise ``Malformed``, naming ``what``, if it is truncated."""
     if len(data) < header.size:
         raise Malformed(Fault.TRUNCATED, what)
     return header.unpack_from(data)
@@ -134,12 +134,14 @@ def generic(message: Message) -> tuple[int, memoryview]:
 
 
 def ask_family(name: str, sequence: int) -> bytes:
-    """Return the request for the message type (id) of a generic netlink family, which the kernel chooses when it loads it."""
+    """Return the request for the id (message type) of a generic netlink family. The kernel assigns it when the family is
+    loaded.
+    """
     return request(CONTROLLER, ACK, sequence, _CTRL_CMD_GETFAMILY, 1, text(_CTRL_ATTR_FAMILY_NAME, name))
 
 
 def family_of(message: Message) -> int:
-    """Decode the answer to ``ask_family``."""
+    """Decode the reply to ``ask_family``."""
     number = attributes(generic(message)[1]).get(_CTRL_ATTR_FAMILY_ID)
     if number is None:
         raise Malformed(Fault.MISSING, "family id")
@@ -158,22 +160,22 @@ def attribute(kind: int, value: bytes) -> bytes:
 
 
 def nested(kind: int, inner: bytes) -> bytes:
-    """Return an attribute whose value is attributes."""
+    """Return an attribute that contains other attributes."""
     return attribute(kind | NESTED, inner)
 
 
 def u32(kind: int, value: int) -> bytes:
-    """Return an attribute with a number of 32 bits."""
+    """Return a 32-bit attribute."""
     return attribute(kind, _U32.pack(value))
 
 
 def text(kind: int, value: str) -> bytes:
-    """Return an attribute with a text; the kernel wants the zero at its end."""
+    """Return a string attribute, NUL-terminated as the kernel requires."""
     return attribute(kind, value.encode() + b"\0")
 
 
 def attributes(data: memoryview) -> dict[int, memoryview]:
-    """Return attributes by type. The last one of a type counts, as in the kernel."""
+    """Return the attributes by type. If a type is repeated, the last one wins, as in the kernel."""
     values: dict[int, memoryview] = {}
     while data:
         if len(data) < _ATTRIBUTE.size:
@@ -189,7 +191,7 @@ def attributes(data: memoryview) -> dict[int, memoryview]:
 
 
 def read_u32(value: memoryview | None, what: str = "number", default: int = 0) -> int:
-    """Return a number of 32 bits, or ``default`` without one; ``what`` names it in the error."""
+    """Return a 32-bit number, or ``default`` if the attribute is missing. ``what`` names it in the error."""
     if value is None:
         return default
     if len(value) != _U32.size:
@@ -198,7 +200,7 @@ def read_u32(value: memoryview | None, what: str = "number", default: int = 0) -
 
 
 def read_text(value: memoryview | None) -> str:
-    """Return a text up to its first zero, empty without one."""
+    """Return a string up to its first NUL; empty if the attribute is missing."""
     return "" if value is None else bytes(value).split(b"\0")[0].decode("utf-8", "replace")
 
 

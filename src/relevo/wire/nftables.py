@@ -1,6 +1,6 @@
-"""Netlink requests that list the chains and rules of nftables, and decoders of the answers (linux/netfilter/nf_tables.h).
+"""Netlink requests that list the chains and rules of nftables, and decoders of the replies (linux/netfilter/nf_tables.h).
 
-``hooks_in_use`` tells from the chains where packets meet a firewall. ``source_of`` tells which senders a rule applies to.
+``hooks_in_use`` returns the netfilter hooks that have firewall rules. ``source_of`` returns the sources that a rule matches.
 A message is a ``struct nfgenmsg`` followed by attributes, whose numbers are in network order.
 """
 
@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 from relevo.wire.netlink import LIST, Message, attribute, attributes, message, read_text
 
 CHANGES: Final = 1 << 6
-"""The multicast group that tells of changes (NFNLGRP_NFTABLES), as a bit of a socket's address."""
+"""The multicast group for change notifications (NFNLGRP_NFTABLES), as a bit in the socket address."""
 
-_NFNL_SUBSYS_NFTABLES: Final = 10 << 8  # the upper byte of a message type selects the part of netfilter
+_NFNL_SUBSYS_NFTABLES: Final = 10 << 8  # the upper byte of a message type selects the netfilter subsystem
 _NFT_MSG_NEWCHAIN: Final = _NFNL_SUBSYS_NFTABLES | 3
 _NFT_MSG_GETCHAIN: Final = _NFNL_SUBSYS_NFTABLES | 4
 _NFT_MSG_GETRULE: Final = _NFNL_SUBSYS_NFTABLES | 7
@@ -28,7 +28,7 @@ _EMPTY: Final = memoryview(b"")
 
 PREROUTING, INPUT, FORWARD, POSTROUTING = 0, 1, 2, 4
 """The hooks of IP packets (NF_INET_…)."""
-_NF_INET_INGRESS, _NF_NETDEV_INGRESS = 5, 0  # each family numbers its hooks itself
+_NF_INET_INGRESS, _NF_NETDEV_INGRESS = 5, 0  # each family has its own hook numbers
 _NF_DROP: Final = 0
 _NFTA_CHAIN_TABLE, _NFTA_CHAIN_NAME, _NFTA_CHAIN_HOOK = 1, 3, 4
 _NFTA_CHAIN_POLICY, _NFTA_CHAIN_USE, _NFTA_CHAIN_TYPE = 5, 6, 7
@@ -41,9 +41,9 @@ def list_chains(sequence: int) -> bytes:
 
 
 def hooks_in_use(answers: Iterable[Message]) -> Iterator[int]:
-    """Yield the hooks at which IP packets meet rules, from the answers to ``list_chains``.
+    """Yield the hooks that have rules for IP packets, from the replies to ``list_chains``.
 
-    Ingress counts as ``PREROUTING``. At ``POSTROUTING`` only source NAT counts. Chains of bridges and of ARP are ignored.
+    Ingress is reported as ``PREROUTING``. At ``POSTROUTING`` only source NAT is reported. Bridge and ARP chains are ignored.
     """
     for answer in answers:
         if answer.type != _NFT_MSG_NEWCHAIN:
@@ -61,7 +61,7 @@ def hooks_in_use(answers: Iterable[Message]) -> Iterator[int]:
 
 
 def _has_effect(chain: dict[int, memoryview]) -> bool:
-    """Whether a chain with a hook has rules, which its use count tells, or drops packets by its policy."""
+    """Whether a base chain has rules, according to its use count, or has a drop policy."""
     drops = _NFTA_CHAIN_POLICY in chain and _number(chain[_NFTA_CHAIN_POLICY]) == _NF_DROP
     return drops or _number(chain.get(_NFTA_CHAIN_USE)) > 0
 
@@ -81,14 +81,14 @@ _SOURCE_SIZE_AT_OFFSET: Final = {12: 4, 8: 16}  # in the headers of IPv4 and of 
 
 
 class Source(NamedTuple):
-    """The senders that a firewall rule applies to. Both fields have 4 bytes, or both have 16."""
+    """The source prefix that a firewall rule matches. Both fields have 4 bytes, or both have 16."""
 
     address: bytes
     mask: bytes
 
 
 def list_rules(chain: Message, sequence: int) -> bytes:
-    """Return the request for the rules of a chain, which is an answer to ``list_chains``."""
+    """Return the request for the rules of a chain. ``chain`` is a reply to ``list_chains``."""
     names = _attributes_of(chain)
     body = _NFGENMSG.pack(_family_of(chain))
     body += attribute(_NFTA_RULE_TABLE, bytes(names[_NFTA_CHAIN_TABLE]))
@@ -97,7 +97,7 @@ def list_rules(chain: Message, sequence: int) -> bytes:
 
 
 def source_of(rule: Message) -> Source | None:
-    """Return the senders that a rule is limited to; ``None`` unless it has these expressions, as nft and iptables write them:
+    """Return the source prefix that a rule matches; ``None`` unless it has these expressions, as nft and iptables write them:
 
     * ``payload`` loads the source address, or only as many bytes as the prefix has;
     * ``bitwise`` masks it, if necessary;
@@ -122,7 +122,7 @@ def source_of(rule: Message) -> Source | None:
 
 def _expressions(rule: Message) -> Iterator[tuple[str, dict[int, memoryview]]]:
     """Yield the name and the attributes of each expression of a rule."""
-    # The items of the list all have one type, and ``attributes`` would keep only the last of them.
+    # All items of the list have the same type, so ``attributes`` would keep only the last one.
     items = _attributes_of(rule).get(_NFTA_RULE_EXPRESSIONS, _EMPTY)
     while items:
         length = max(_NLA_HDRLEN, int.from_bytes(items[:2], sys.byteorder))

@@ -55,7 +55,7 @@ _USER_RANGE: Final = struct.Struct("=II")
 class _Field(NamedTuple):
     """A field of ``Rule`` that maps to one netlink attribute of type ``kind``. ``form`` packs its numbers; a text has none.
 
-    ``read`` repeats the name as code, so that mypy checks it, and the test for unused fields of the model sees it.
+    ``read`` repeats the name as code, so that mypy checks it and the test for unused model fields finds it.
     """
 
     name: str
@@ -101,12 +101,12 @@ def list_rules(sequence: int, *, ipv6: bool) -> bytes:
 
 
 def asks_for_mark(answer: Message) -> bool:
-    """Whether a rule in the answer to ``list_rules`` looks at firewall marks."""
+    """Whether a rule in the reply to ``list_rules`` matches on firewall marks."""
     return _FRA_FWMARK in attributes(answer.payload[_RULE.size :])
 
 
 def add_rule(sequence: int, rule: Rule) -> bytes:
-    """Return the request to add a rule; EEXIST if it is there."""
+    """Return the request to add a rule; EEXIST if it exists."""
     return message(NEW_RULE, ADD, sequence, _rule(rule))
 
 
@@ -118,7 +118,7 @@ def delete_rule(sequence: int, rule: Rule) -> bytes:
 def _rule(rule: Rule) -> bytes:
     destination_length, destination = _prefix(_FRA_DST, rule.destination)
     source_length, source = _prefix(_FRA_SRC, rule.source)
-    table = rule.table if rule.action == "table" and not rule.l3mdev else 0  # the kernel refuses a table beside l3mdev
+    table = rule.table if rule.action == "table" and not rule.l3mdev else 0  # the kernel rejects a table combined with l3mdev
     head = _RULE.pack(
         INET6 if rule.ipv6 else INET,
         destination_length,
@@ -149,7 +149,7 @@ def _prefix(kind: int, prefix: str) -> tuple[int, bytes]:
 
 
 def decode_rules(answers: list[Message]) -> Iterator[Rule]:
-    """Decode this program's rules; ``Malformed`` for a broken one."""
+    """Decode Relevo's rules. Raise ``Malformed`` for an invalid one."""
     for answer in answers:
         if answer.type != NEW_RULE:
             continue
@@ -161,11 +161,11 @@ def decode_rules(answers: list[Message]) -> Iterator[Rule]:
         values = {field.name: field.decode(attrs[field.kind]) for field in _FIELDS if field.kind in attrs}
         if values.get("suppress_prefix_length") == _ALL_BITS:  # the kernel's value for "not set"
             del values["suppress_prefix_length"]
-        if _FRA_FWMARK in attrs or _FRA_FWMASK in attrs:  # the kernel leaves out a mark of 0
+        if _FRA_FWMARK in attrs or _FRA_FWMASK in attrs:  # the kernel omits a mark of 0
             values["mark"] = read_u32(attrs.get(_FRA_FWMARK))
             values["mask"] = read_u32(attrs.get(_FRA_FWMASK), default=_ALL_BITS)
         yield Rule(
-            priority=read_u32(attrs.get(_FRA_PRIORITY)),  # a priority of 0 is left out too
+            priority=read_u32(attrs.get(_FRA_PRIORITY)),  # a priority of 0 is omitted too
             ipv6=family == INET6,
             action=_ACTION_NAMES[action],
             table=read_u32(attrs.get(_FRA_TABLE), default=table) or MAIN_TABLE,  # 0 where the action needs none

@@ -1,12 +1,12 @@
-"""Messages of the kernel's process connector: which process began, ended, or became another program.
+"""Messages of the kernel's process connector, which reports fork, exec and exit events.
 
-A message of netlink has one of the connector (linux/connector.h), and that has the event (linux/cn_proc.h), all in the byte
-order of the machine:
+A netlink message contains a connector message (linux/connector.h), which contains the event (linux/cn_proc.h), all in host
+byte order:
 
     struct cn_msg       index 4 │ value 4 │ sequence 4 │ ack 4 │ length 2 │ flags 2
     struct proc_event   what 4 │ cpu 4 │ timestamp 8 │ data, by the kind of the event
 
-What the kernel calls ``pid`` there is a thread, and ``tgid`` the process that it belongs to.
+In these structures, ``pid`` is a thread id and ``tgid`` is the id of its process.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _FORK: Final = struct.Struct("=IIII")
 
 
 class Kind(enum.IntEnum):
-    """Kinds of events that matter here (``proc_event.what``)."""
+    """The event types that Relevo uses (``proc_event.what``)."""
 
     ACKNOWLEDGED = 0
     FORK = 1
@@ -45,7 +45,7 @@ _KINDS: Final = frozenset(Kind)
 
 
 class ProcessEvent(msgspec.Struct, frozen=True):
-    """An event of the process ``pid``; ``parent`` is that of a new one. Events of threads are left out."""
+    """An event of the process ``pid``. ``parent`` is set for a new process. Thread events are ignored."""
 
     kind: Kind
     pid: int = 0
@@ -53,13 +53,13 @@ class ProcessEvent(msgspec.Struct, frozen=True):
 
 
 def listen_request() -> bytes:
-    """Return the message that asks for events."""
+    """Return the message that subscribes to events."""
     listen = struct.pack("=I", _PROC_CN_MCAST_LISTEN)
     return message(DONE, 0, 0, _CONNECTOR.pack(CN_IDX_PROC, CN_VAL_PROC, 0, 0, len(listen), 0) + listen)
 
 
 def decode_events(data: bytes) -> Iterator[ProcessEvent]:
-    """Yield the events of a datagram; what is malformed is left out."""
+    """Yield the events of a datagram, skipping malformed ones."""
     try:
         for notification in messages(data):
             event = _decode(notification.payload)
@@ -84,6 +84,6 @@ def _decode(body: memoryview) -> ProcessEvent | None:
     if len(data) < form.size:
         return None
     *parent, thread, pid = form.unpack_from(data)
-    if thread != pid:  # the first thread has the number of its process, and stands for it
+    if thread != pid:  # only the main thread, whose id is the process id, represents the process
         return None
     return ProcessEvent(kind, pid, parent[1] if parent else 0)

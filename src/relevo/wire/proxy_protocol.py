@@ -27,7 +27,7 @@ def header(version: int, client: Endpoint, virtual: Endpoint, *, stream: bool = 
     """Return the header that precedes the first byte; empty for version 0. Version 1 is for TCP (``stream``) only."""
     if version == 0 or (version == 1 and not stream):
         return b""
-    # Both ends are of one IP version: a client reaches no virtual address of the other.
+    # Both addresses have the same IP version, because a client can only reach a VIP of its own version.
     source, destination = ip_address(client.address), ip_address(virtual.address)
     if version == 1:
         family = "TCP4" if source.version == 4 else "TCP6"

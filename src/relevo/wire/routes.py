@@ -3,7 +3,7 @@
     RTM_NEWROUTE   ip route add 10.1.0.0/16 via 10.0.0.1 dev eth0 mtu 1400
                    struct rtmsg  RTA_DST=10.1.0.0  RTA_GATEWAY=10.0.0.1  RTA_OIF=2  RTA_METRICS{RTAX_MTU=1400}  …
 
-Every route that Relevo adds has the protocol "keepalived", and ``decode_routes`` skips all others. The kernel knows the
+Every route that Relevo adds has the protocol "keepalived", and ``decode_routes`` skips all others. The kernel identifies the
 interfaces of a route by index, so the caller passes a mapping to or from their names.
 """
 
@@ -36,7 +36,7 @@ from relevo.wire.rtnetlink import INET, INET6
 
 NEW_ROUTE, DELETE_ROUTE, GET_ROUTE = 24, 25, 26
 IPV4_CHANGES: Final = 0x40 | 0x80
-"""The multicast groups that tell of IPv4 routes and rules (RTNLGRP_IPV4_ROUTE and _RULE), as bits of a socket's address."""
+"""The multicast groups for IPv4 route and rule changes (RTNLGRP_IPV4_ROUTE and _RULE), as bits in the socket address."""
 REFUSING: Final = ("blackhole", "unreachable", "prohibit")
 
 _ROUTE = struct.Struct("=BBBBBBBBI")
@@ -60,7 +60,7 @@ _METRICS: Final = {
 _METRIC_NAMES: Final = {number: name for name, number in _METRICS.items()}
 _RTAX_LOCK, _RTAX_CC_ALGO = 1, 16
 _SCALES: Final = {"rtt": 8, "rttvar": 4}
-"""The kernel's units in a millisecond, for the metrics that are not in milliseconds. ip-route(8) scales them alike."""
+"""Kernel units per millisecond, for the metrics that are not in milliseconds. ip-route(8) uses the same scaling."""
 _PREFERENCES: Final = {"medium": 0, "high": 1, "low": 3}
 
 Indices = Mapping[str, int]
@@ -80,12 +80,12 @@ def list_routes(sequence: int, *, ipv6: bool) -> bytes:
 
 
 def list_refusing_routes(sequence: int, *, kind: str) -> bytes:
-    """Return the request that lists the IPv4 routes of one of the kinds in ``REFUSING``, whoever has made them."""
+    """Return the request that lists all IPv4 routes of one of the types in ``REFUSING``, regardless of their owner."""
     return message(GET_ROUTE, LIST, sequence, _selector(ipv6=False, kind=_TYPES[kind]))
 
 
 def get_default_route(sequence: int, *, ipv6: bool) -> bytes:
-    """Return the request for the default route. It looks up a distant address, because a listing may have a million routes."""
+    """Return the request for the default route. It looks up a remote address, because a dump may have a million routes."""
     distant = ip_address("2001:db8:ffff::1" if ipv6 else "203.0.113.255")  # reserved for documentation (RFC 3849, RFC 5737)
     return message(
         GET_ROUTE, ASK, sequence, _selector(ipv6=ipv6, length=distant.max_prefixlen) + attribute(_RTA_DST, distant.packed)
@@ -98,7 +98,7 @@ def _selector(*, ipv6: bool, length: int = 0, protocol: int = 0, kind: int = 0) 
 
 
 def add_route(sequence: int, route: Route, indices: Indices) -> bytes:
-    """Return the request that adds a route; the kernel answers EEXIST if it has the route.
+    """Return the request that adds a route; it fails with EEXIST if the route exists.
 
     An IPv4 route is put before other routes to its destination. An IPv6 route is exclusive (NLM_F_EXCL): the kernel would
     otherwise merge it with a route of the same metric, and send half of the packets to each gateway.
@@ -185,7 +185,7 @@ def _metrics(route: Route) -> bytes:
     return body
 
 
-# -- answers ------------------------------------------------------------------------------------------------------------
+# -- replies ------------------------------------------------------------------------------------------------------------
 
 
 def refuses(answer: Message) -> bool:
@@ -197,13 +197,13 @@ def refuses(answer: Message) -> bool:
 
 
 def gateways(answers: Iterable[Message], link: int) -> list[str]:
-    """Return the gateways of the routes that leave by the interface with the index ``link``, whoever has made them."""
+    """Return the gateways of all routes through the interface with the index ``link``, regardless of their owner."""
     routes = [attributes(answer.payload[_ROUTE.size :]) for answer in answers]
     return [_address(attrs[_RTA_GATEWAY]) for attrs in routes if _RTA_GATEWAY in attrs and read_u32(attrs.get(_RTA_OIF)) == link]
 
 
 def decode_routes(answers: list[Message], names: Mapping[int, str]) -> Iterator[Route]:
-    """Decode our routes from a dump; ``Malformed`` for a broken one. ``names`` are the interfaces by index.
+    """Decode our routes from a dump; ``Malformed`` for an invalid one. ``names`` are the interfaces by index.
 
     A route includes the fields that the kernel has filled in, such as the interface of a gateway.
     """
@@ -214,7 +214,7 @@ def decode_routes(answers: list[Message], names: Mapping[int, str]) -> Iterator[
         if protocol != PROTOCOL or family not in (INET, INET6) or kind not in _TYPE_NAMES:
             continue  # before parsing the attributes: a kernel that ignores the filter may list a million routes
         attrs = attributes(answer.payload[_ROUTE.size :])
-        default = bytes(4 if family == INET else 16)  # the kernel leaves out the address of a default route
+        default = bytes(4 if family == INET else 16)  # the kernel omits the address of a default route
         yield Route(
             destination=read_network(bytes(attrs.get(_RTA_DST, default)), length),
             kind=_TYPE_NAMES[kind],

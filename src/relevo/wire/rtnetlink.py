@@ -1,9 +1,9 @@
-"""Addresses and links over rtnetlink: requests and answers (rtnetlink(7), linux/if_addr.h, linux/if_link.h).
+"""Addresses and links over rtnetlink: requests and replies (rtnetlink(7), linux/if_addr.h, linux/if_link.h).
 
-Only the operations of a director are here: list links and addresses, add and remove an address, make, change and remove a macvlan
-or ipvlan, and the settings of links that belong to these. The lab uses pyroute2.
+This covers only what a node needs: listing links and addresses, adding and removing addresses, managing macvlan and ipvlan
+interfaces, and the related link settings. The lab uses pyroute2.
 
-A message has a header with the numbers that every kernel knows, and attributes with the rest:
+A message has a fixed header with the fields that every kernel supports, followed by attributes:
 
     RTM_NEWADDR   family │ prefix length │ flags │ scope │ link       struct ifaddrmsg
                   IFA_LOCAL=10.0.0.9  IFA_ADDRESS=10.0.0.9  IFA_LABEL="eth0:v"  …
@@ -56,7 +56,7 @@ NODAD: Final = 0x02
 TENTATIVE: Final = 0x40 | 0x08
 """``IFA_F_TENTATIVE`` and ``IFA_F_DADFAILED``: nothing can be bound to the address."""
 OPTIMISTIC: Final = 0x04
-"""A tentative address that can be used all the same (RFC 4429)."""
+"""A tentative address that can already be used (RFC 4429)."""
 DEPRECATED: Final = 0x20
 """The address is not chosen as the source of new connections."""
 HOME: Final = 0x10
@@ -64,7 +64,7 @@ MANAGE_TEMPORARY: Final = 0x100
 NO_PREFIX_ROUTE: Final = 0x200
 AUTO_JOIN: Final = 0x400
 OPTIONS: Final = DEPRECATED | HOME | MANAGE_TEMPORARY | NO_PREFIX_ROUTE | AUTO_JOIN
-"""What a configuration can ask for (ip-address(8))."""
+"""The flags that a configuration can set (ip-address(8))."""
 
 _ADDRESS = struct.Struct("=BBBBI")
 """``ifaddrmsg``: family, prefix length, flags, scope, link."""
@@ -109,7 +109,7 @@ class Ipv4Setting(enum.IntEnum):
 
 
 class Address(msgspec.Struct, frozen=True):
-    """One address as the kernel lists it. ``label`` and ``broadcast`` are empty for none."""
+    """One address as the kernel lists it. ``label`` and ``broadcast`` are empty if not set."""
 
     index: int
     address: str
@@ -121,7 +121,7 @@ class Address(msgspec.Struct, frozen=True):
     peer: str = ""
     """The other end of a point-to-point link."""
     protocol: int = 0
-    """Who has set it. Linux keeps that since 5.18, and passes over it before."""
+    """The originator of the address (IFA_PROTO). Linux stores it since 5.18; older kernels ignore it."""
 
 
 class Link(msgspec.Struct, frozen=True):
@@ -133,19 +133,19 @@ class Link(msgspec.Struct, frozen=True):
     flags: int
     kind: str
     port_of: str
-    """Kind of the master: ``bridge``, ``bond``, ``vrf`` and so on; ``?`` where the kernel does not say."""
+    """The type of the master: ``bridge``, ``bond``, ``vrf`` and so on; ``?`` if the kernel does not report it."""
     peer_elsewhere: bool
     """Whether its other end is in another network namespace."""
     xdp_program: int
     """Id of the XDP program, 0 for none."""
     base: int = 0
-    """Index of the interface that it is on, 0 for none."""
+    """Index of the parent interface, 0 for none."""
     mode: int = 0
     """Mode of a macvlan (``MACVLAN_VEPA``), else 0."""
     group: int = 0
     hardware_address: bytes = b""
     qdisc: str = ""
-    """Kind of the queue for what it sends."""
+    """The type of the egress queueing discipline."""
 
 
 # -- addresses --------------------------------------------------------------------------------------------------------
@@ -162,7 +162,7 @@ def add_address(sequence: int, address: Address) -> bytes:
 
 
 def renew_address(sequence: int, address: Address, lifetime_s: int | None) -> bytes:
-    """Return the request that an address lapses in so many seconds, or with ``None`` never. A missing one is added."""
+    """Return the request that sets the lifetime of an address in seconds (``None``: forever). A missing address is added."""
     return message(NEW_ADDRESS, ASK | REPLACE, sequence, _address(address, lifetime_s or _FOREVER))
 
 
@@ -174,11 +174,11 @@ def _address(address: Address, lifetime_s: int) -> bytes:
         body += attribute(_IFA_BROADCAST, ip_address(address.broadcast).packed)
     if address.protocol:
         body += attribute(_IFA_PROTO, bytes((address.protocol,)))
-    preferred_s = 0 if address.flags & DEPRECATED else lifetime_s  # the kernel sets this flag by the lifetimes alone
+    preferred_s = 0 if address.flags & DEPRECATED else lifetime_s  # the kernel derives this flag only from the lifetimes
     if preferred_s != _FOREVER:
         body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", preferred_s, lifetime_s, 0, 0))
     if address.flags & ~DEPRECATED:
-        body += u32(_IFA_FLAGS, address.flags & ~DEPRECATED)  # the header has room for the lowest eight alone
+        body += u32(_IFA_FLAGS, address.flags & ~DEPRECATED)  # the header has room for only the lowest eight flags
     return body
 
 
@@ -188,17 +188,17 @@ def delete_address(sequence: int, address: Address) -> bytes:
 
 
 def _address_key(address: Address) -> bytes:
-    """Return the header and the two attributes by which the kernel finds an address again."""
+    """Return the header and the two attributes that identify an address to the kernel."""
     family = INET6 if ":" in address.address else INET
     head = _ADDRESS.pack(family, address.prefix_length, address.flags & 0xFF, address.scope, address.index)
     local = ip_address(address.address).packed
     other = ip_address(address.peer).packed if address.peer else local
-    # A removal compares the prefix length only where IFA_ADDRESS is given: without it, 10.0.0.9/24 may go for 10.0.0.9/32.
+    # A removal compares the prefix length only if IFA_ADDRESS is given. Otherwise 10.0.0.9/32 could remove 10.0.0.9/24.
     return head + attribute(_IFA_LOCAL, local) + attribute(_IFA_ADDRESS, other)
 
 
 def decode_addresses(answers: list[Message]) -> Iterator[Address]:
-    """Decode the answers to ``list_addresses``; ``Malformed`` for a broken one. Other families are skipped."""
+    """Decode the replies to ``list_addresses``; ``Malformed`` for an invalid one. Other families are skipped."""
     for answer in answers:
         if answer.type == NEW_ADDRESS:
             address = _decode_address(answer.payload)
@@ -211,7 +211,7 @@ def _decode_address(payload: memoryview) -> Address | None:
     if family not in (INET, INET6):
         return None
     attrs = attributes(payload[_ADDRESS.size :])
-    local = attrs.get(_IFA_LOCAL, attrs.get(_IFA_ADDRESS))  # IPv6 has the first one with a peer alone
+    local = attrs.get(_IFA_LOCAL, attrs.get(_IFA_ADDRESS))  # IPv6 sends IFA_LOCAL only if there is a peer
     if local is None:
         raise Malformed(Fault.MISSING, "address")
     if length > (32 if family == INET else 128):
@@ -250,7 +250,7 @@ def get_link(sequence: int, index: int) -> bytes:
 
 
 def add_macvlan(sequence: int, name: str, base: int, hardware_address: bytes, group: int | None) -> bytes:
-    """Return the request for a macvlan on the link with index ``base``, in mode VEPA: two on one link do not hear each other."""
+    """Return the request for a macvlan on the link with index ``base``. VEPA mode isolates the macvlans on one link."""
     data = u32(_IFLA_MACVLAN_MODE, MACVLAN_VEPA)
     return _add_link(sequence, name, base, group, "macvlan", data, attribute(_IFLA_ADDRESS, hardware_address))
 
@@ -271,21 +271,21 @@ def _add_link(sequence: int, name: str, base: int, group: int | None, kind: str,
 
 
 def make_no_addresses(sequence: int, index: int) -> bytes:
-    """Return the request that a link makes no IPv6 addresses by itself (ip-link(8), "addrgenmode none")."""
+    """Return the request that disables automatic IPv6 addresses on a link (ip-link(8), "addrgenmode none")."""
     return _change_link(sequence, index, INET6, attribute(_IFLA_INET6_ADDR_GEN_MODE, bytes([_GEN_MODE_NONE])))
 
 
 def set_ipv4(sequence: int, index: int, settings: Mapping[Ipv4Setting, int]) -> bytes:
     """Return the request to change settings of a link (sysctls ``net.ipv4.conf.IF``).
 
-    By netlink, so that no file below /proc/sys must be writable.
+    Netlink is used so that /proc/sys need not be writable.
     """
     values = b"".join(u32(setting, value) for setting, value in settings.items())
     return _change_link(sequence, index, INET, nested(_IFLA_INET_CONF, values))
 
 
 def _change_link(sequence: int, index: int, family: int, settings: bytes) -> bytes:
-    """Return the request to change what a link has for an address family. NEW_LINK without CREATE changes one that is there."""
+    """Return the request to change a link's settings for an address family. NEW_LINK without CREATE modifies an existing link."""
     return message(NEW_LINK, ASK, sequence, _link(index) + nested(_IFLA_AF_SPEC, nested(family, settings)))
 
 
@@ -304,14 +304,14 @@ def _link(index: int = 0) -> bytes:
 
 
 def decode_links(answers: list[Message]) -> Iterator[Link]:
-    """Decode the answers to ``list_links``; ``Malformed`` for a broken one."""
+    """Decode the replies to ``list_links``; ``Malformed`` for an invalid one."""
     for answer in answers:
         if answer.type != NEW_LINK:
             continue
         _, hardware_type, index, flags, _ = unpack(_LINK, answer.payload, "link")
         attrs = attributes(answer.payload[_LINK.size :])
         if _IFLA_IFNAME not in attrs:
-            raise Malformed(Fault.MISSING, "name of a link")
+            raise Malformed(Fault.MISSING, "link name")
         info = attributes(attrs.get(_IFLA_LINKINFO, memoryview(b"")))
         kind = read_text(info.get(_IFLA_INFO_KIND))
         xdp = attributes(attrs.get(_IFLA_XDP, memoryview(b"")))
@@ -324,9 +324,9 @@ def decode_links(answers: list[Message]) -> Iterator[Link]:
             port_of=(read_text(info.get(_IFLA_INFO_SLAVE_KIND)) or "?") if _IFLA_MASTER in attrs else "",
             peer_elsewhere=_IFLA_LINK_NETNSID in attrs,
             xdp_program=read_u32(xdp.get(_IFLA_XDP_PROG_ID), "XDP program"),
-            base=read_u32(attrs.get(_IFLA_LINK), "base of a link"),
-            mode=_macvlan_mode(info) if kind == "macvlan" else 0,  # each kind numbers the attributes of its data anew
-            group=read_u32(attrs.get(_IFLA_GROUP), "group of a link"),
+            base=read_u32(attrs.get(_IFLA_LINK), "parent link"),
+            mode=_macvlan_mode(info) if kind == "macvlan" else 0,  # each link type has its own attribute numbers
+            group=read_u32(attrs.get(_IFLA_GROUP), "link group"),
             hardware_address=bytes(attrs.get(_IFLA_ADDRESS, b"")),
             qdisc=read_text(attrs.get(_IFLA_QDISC)),
         )
@@ -334,7 +334,7 @@ def decode_links(answers: list[Message]) -> Iterator[Link]:
 
 def _macvlan_mode(info: Mapping[int, memoryview]) -> int:
     data = attributes(info.get(_IFLA_INFO_DATA, memoryview(b"")))
-    return read_u32(data.get(_IFLA_MACVLAN_MODE), "mode of a macvlan")
+    return read_u32(data.get(_IFLA_MACVLAN_MODE), "macvlan mode")
 
 
 # -- settings of links ------------------------------------------------------------------------------------------------
@@ -347,25 +347,25 @@ def get_general_ipv4(sequence: int) -> bytes:
 
 
 def general_rp_filter(answer: Message) -> int:
-    """Read ``net.ipv4.conf.all.rp_filter`` from the answer to ``get_general_ipv4``."""
+    """Read ``net.ipv4.conf.all.rp_filter`` from the reply to ``get_general_ipv4``."""
     if len(answer.payload) < _NETCONF.size:
-        raise Malformed(Fault.TRUNCATED, "general settings")
+        raise Malformed(Fault.TRUNCATED, "net.ipv4.conf.all settings")
     return read_u32(attributes(answer.payload[_NETCONF.size :]).get(_NETCONFA_RP_FILTER), "rp_filter")
 
 
 def ipv4_setting(answer: Message, setting: Ipv4Setting) -> int:
-    """Read a setting from the answer to ``get_link``."""
+    """Read a setting from the reply to ``get_link``."""
     return _setting(answer, INET, _IFLA_INET_CONF, setting - 1)
 
 
 def forwards_ipv6(answer: Message) -> bool:
-    """Read from the answer to ``get_link`` whether the link forwards IPv6 packets (``net.ipv6.conf.IF.forwarding``)."""
+    """Read from the reply to ``get_link`` whether the link forwards IPv6 packets (``net.ipv6.conf.IF.forwarding``)."""
     return _setting(answer, INET6, _IFLA_INET6_CONF, _DEVCONF_FORWARDING) != 0
 
 
 def _setting(answer: Message, family: int, settings: int, number: int) -> int:
-    """Return one of the settings that a link has for an address family: an array of numbers, three attributes deep."""
-    name = f"settings of IPv{4 if family == INET else 6}"
+    """Return one setting of a link for an address family. The settings are an array of numbers, three attributes deep."""
+    name = f"IPv{4 if family == INET else 6} settings"
     if len(answer.payload) < _LINK.size:
         raise Malformed(Fault.TRUNCATED, "link")
     value = answer.payload[_LINK.size :]

@@ -1,7 +1,7 @@
-"""Encodes and decodes the rtnetlink messages for the kernel's table of neighbours, its ARP and NDP cache (linux/neighbour.h).
+"""Encodes and decodes the rtnetlink messages for the kernel's neighbour table, its ARP and NDP cache (linux/neighbour.h).
 
-An entry is identified by the index of its interface, ``link``, and an IP address. Its state tells whether the neighbour answers.
-``probe`` and ``resolve`` make the kernel check that at once; ``get_entry`` then shows the result, REACHABLE or FAILED.
+An entry is identified by the index of its interface, ``link``, and an IP address. Its state shows whether the neighbour is
+reachable. ``probe`` and ``resolve`` trigger a check, and ``get_entry`` then returns the result: REACHABLE or FAILED.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ DELAY: Final = 0x08
 PROBE: Final = 0x10
 FAILED: Final = 0x20
 LEARNT: Final = REACHABLE | STALE | DELAY
-"""The kernel has learnt the hardware address from the neighbour, and still uses it."""
+"""The kernel has learnt the MAC address from the neighbour, and still uses it."""
 
 _RTM_NEWNEIGH, _RTM_GETNEIGH = 28, 30
 _NDA_DST, _NDA_IFINDEX = 1, 8
@@ -37,12 +37,12 @@ def get_entry(sequence: int, link: int, address: str) -> bytes:
 
 
 def probe(sequence: int, link: int, address: str) -> bytes:
-    """Return the request that makes the kernel ask a known neighbour whether it is still there."""
+    """Return the request that makes the kernel probe whether a known neighbour is still reachable."""
     return message(_RTM_NEWNEIGH, ASK | REPLACE, sequence, _entry(link, address, state=PROBE))
 
 
 def resolve(sequence: int, link: int, address: str) -> bytes:
-    """Return the request that makes the kernel ask the whole link for an unknown neighbour."""
+    """Return the request that makes the kernel resolve an unknown neighbour by querying the whole link."""
     return message(_RTM_NEWNEIGH, ASK | CREATE, sequence, _entry(link, address, flags=_NTF_USE))
 
 
@@ -58,7 +58,7 @@ def _entry(link: int, address: str, *, state: int = NONE, flags: int = 0) -> byt
 
 
 def state_of(answer: Message) -> int:
-    """Return the state of an entry; ``NONE`` if the message is no entry."""
+    """Return the state of an entry; ``NONE`` if the message is not an entry."""
     _family, _link, state, _flags = unpack(_NDMSG, answer.payload, "neighbour")
     return int(state) if answer.type == _RTM_NEWNEIGH else NONE
 

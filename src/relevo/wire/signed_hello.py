@@ -1,11 +1,11 @@
-"""The messages of directors to each other, as bytes.
+"""Encodes, signs and verifies the hello messages between nodes.
 
     | tag: 32 bytes | Hello in MessagePack |
 
-The tag is an HMAC-SHA256 with the key that all directors have; without a key it is zeros. It covers the addresses of the sender
-and the receiver too, so that nobody can send a director's message as another's.
+The tag is an HMAC-SHA256 with the cluster's shared key, or zeros without a key. It also covers the addresses of the sender and
+the receiver, so that one node's message cannot be replayed as another's.
 
-This is no part of ``wire.hello``: ``relevo status`` needs the limits there, and no cryptography.
+This is separate from ``wire.hello`` because ``relevo status`` needs the limits in that module, but no cryptography.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ _decode = msgspec.msgpack.Decoder(Hello).decode
 
 
 def encode(hello: Hello, key: bytes, sender: str, receiver: str) -> bytes:
-    """Return the message from one address to another."""
+    """Return the signed datagram for a hello; ``sender`` and ``receiver`` are IP addresses."""
     body = _encode(hello)
-    # Reasons have no limit of their own. That of the worst problem goes first: ``worst`` says the same in words.
+    # Reasons have no size limit of their own. Drop that of the worst problem first, because ``worst`` has it as text.
     while len(body) > MAX_HELLO - _TAG and (hello.why or hello.departures or hello.ending):
         if hello.why:
             hello = replace(hello, why=None)
@@ -38,12 +38,12 @@ def encode(hello: Hello, key: bytes, sender: str, receiver: str) -> bytes:
 
 
 def decode(data: bytes, key: bytes, sender: str, receiver: str) -> Hello | str:
-    """Return the content of a message, or why it is refused."""
+    """Return the hello in a datagram, or the reason for rejecting it."""
     if len(data) > MAX_HELLO:
         return "too long"
     if (body := unseal(data, key, sender, receiver)) is None:
         return "another key"
-    # Without a key anybody may have sent this.
+    # Without a key, any host can have sent this.
     try:
         return _decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -51,12 +51,12 @@ def decode(data: bytes, key: bytes, sender: str, receiver: str) -> Hello | str:
 
 
 def seal(body: bytes, key: bytes, sender: str, receiver: str) -> bytes:
-    """Return a message behind its tag."""
+    """Return ``body`` preceded by its tag."""
     return _tag(body, key, sender, receiver) + body
 
 
 def unseal(data: bytes, key: bytes, sender: str, receiver: str) -> bytes | None:
-    """Return what is behind a tag; ``None`` if that is wrong."""
+    """Return the body after the tag; ``None`` if the tag is wrong."""
     tag, body = data[:_TAG], data[_TAG:]
     return body if hmac.compare_digest(tag, _tag(body, key, sender, receiver)) else None
 

@@ -1,8 +1,8 @@
-"""Wire format of synchronisation between Relevo's own directors: authenticated messages.
+"""Wire format of authenticated connection sync between Relevo nodes.
 
 IPVS's protocol carries neither the sender's identity nor a sequence number. A message has both: a session (random, chosen when
-the sender starts), a sequence number that grows, and an authentication tag over all of it (HMAC-SHA-256, truncated to 128 bits,
-RFC 2104 §5). A message of entries contains the complete IPVS sync message that is sent without a key.
+the sender starts), an increasing sequence number, and an authentication tag over all of it (HMAC-SHA-256, truncated to 128 bits,
+RFC 2104 §5). An ``Entries`` message contains the complete IPVS sync message that is sent without a key.
 
       0          1          2          3
     |     R          L          V          1    |
@@ -12,7 +12,7 @@ RFC 2104 §5). A message of entries contains the complete IPVS sync message that
     |           body, by its kind …             |
     |           tag: 16 bytes                   |
 
-A kernel takes such a datagram for a malformed sync message, and drops it: where it expects the size of the datagram is "V1".
+The kernel drops such a datagram as a malformed sync message, because it finds "V1" where it expects the datagram's size.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ TAG_BYTES: Final = 16
 _HEAD: Final = struct.Struct(f"!4sBBH{SESSION_BYTES}sQ")
 _NUMBER: Final = struct.Struct("!Q")
 _HELLO: Final = struct.Struct("!BBQ")
-"""Flags, number of sessions that follow, messages of entries sent."""
+"""Flags, number of sessions that follow, number of ``Entries`` messages sent."""
 _SEEN: Final = struct.Struct(f"!{SESSION_BYTES}sQ")
 _RESYNC_END: Final = struct.Struct("!QQB")
 OVERHEAD: Final = _HEAD.size + _NUMBER.size + TAG_BYTES
 """Bytes that a message adds to the IPVS sync message in it."""
 MAX_SEEN: Final = 32
-"""Sessions that a hello may list."""
+"""Maximum number of sessions in a hello."""
 MAX_MISSING: Final = 64
-"""Numbers in one ``Missing``. The answers come at once, and a socket's buffer may have room for hardly a hundred."""
+"""Maximum count of numbers in one ``Missing``. The replies arrive in a burst, and a socket buffer may hold barely a hundred."""
 _MASTER, _SYNC_RUNNING, _RESENDS = 1, 2, 4
 
 
@@ -47,40 +47,40 @@ class MessageRefusal(enum.StrEnum):
     """Why a datagram is not a valid message. The values appear in status and metrics, so they are stable."""
 
     UNAUTHENTICATED = "unauthenticated"
-    """No authentication tag: the datagram is a kernel's, or of a director without the key."""
+    """No authentication tag: the datagram comes from a kernel, or from a node without the key."""
     TAG = "bad_tag"
-    """The tag does not verify: the sender has another key, or forged the message."""
+    """The tag does not verify: the sender has a different key, or forged the message."""
     KIND = "message_kind"
     BODY = "message_body"
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """Periodic sign of life, which also acknowledges what the sender has received."""
+    """A periodic keepalive, which also acknowledges the messages that the sender has received."""
 
     master: bool
     sent: int  # how many ``Entries`` the sender has sent
-    seen: tuple[tuple[bytes, int], ...] = ()  # sessions, each with the number up to which the sender has all its ``Entries``
+    seen: tuple[tuple[bytes, int], ...] = ()  # for each session, the number up to which the sender has all ``Entries``
     sync_running: bool = False  # the sender is answering a ``ResyncRequest``
-    resends: bool = False  # the sender answers ``Missing``; former releases do not, and ignore this flag
+    resends: bool = False  # the sender responds to ``Missing``; older releases do not, and ignore this flag
 
 
 class Entries(msgspec.Struct, frozen=True):
-    """An IPVS sync message. ``number`` counts the messages of entries of this session, from 1."""
+    """An IPVS sync message. ``number`` counts the ``Entries`` messages of this session, from 1."""
 
     number: int
     ipvs_message: bytes
 
 
 class ResyncRequest(msgspec.Struct, frozen=True):
-    """Asks the director of ``session`` to send all its connections."""
+    """Requests all connections from the node with this ``session``."""
 
     session: bytes
 
 
 class ResyncEnd(msgspec.Struct, frozen=True):
-    """Ends a sync that consisted of the messages of entries ``first`` to ``last``; of none when ``first`` is above ``last``.
+    """Ends a resync that consisted of the ``Entries`` messages ``first`` to ``last``; it was empty if ``first`` > ``last``.
 
-    ``full`` is false when only connections that had not been sent before were in it, or when it failed.
+    ``full`` is false if the resync failed, or contained only connections that had not been sent before.
     """
 
     first: int
@@ -89,7 +89,7 @@ class ResyncEnd(msgspec.Struct, frozen=True):
 
 
 class Missing(msgspec.Struct, frozen=True):
-    """Asks the director of ``session`` to send the messages of entries with these ``numbers`` again."""
+    """Requests a retransmission of the ``Entries`` messages with these ``numbers`` from the node with this ``session``."""
 
     session: bytes
     numbers: tuple[int, ...]
@@ -101,7 +101,7 @@ _OF_KIND: Final = {number: kind for kind, number in _KINDS.items()}
 
 
 class Message(msgspec.Struct, frozen=True):
-    """One datagram. ``sequence`` grows with every message of a session."""
+    """One datagram. ``sequence`` increases with every message of a session."""
 
     session: bytes
     sync_id: int
@@ -117,13 +117,13 @@ def authenticate(message: Message, key: bytes) -> bytes:
 
 
 def verify(data: bytes, key: bytes) -> Message | MessageRefusal:
-    """Return the message in a datagram if its tag verifies under ``key``, else why it is refused."""
+    """Return the message in a datagram if its tag verifies under ``key``, otherwise the reason for rejecting it."""
     if data[: len(MAGIC)] != MAGIC or len(data) < _HEAD.size + TAG_BYTES:
         return MessageRefusal.UNAUTHENTICATED
     text, tag = data[:-TAG_BYTES], data[-TAG_BYTES:]
     if not hmac.compare_digest(tag, _tag(text, key)):
         return MessageRefusal.TAG
-    # From here on the sender is a director with the key. It may still be a later release.
+    # From here on, the sender is a node with the key. It may still run a later release.
     _, number, sync_id, _, session, sequence = _HEAD.unpack_from(text)
     kind = _OF_KIND.get(number)
     if kind is None:

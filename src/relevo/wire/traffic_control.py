@@ -1,6 +1,6 @@
-"""Filters of traffic control (rtnetlink(7), linux/pkt_sched.h, linux/pkt_cls.h): a BPF program at the ingress of an interface.
+"""Traffic control (tc) filters that attach a BPF program to an interface's ingress (linux/pkt_sched.h, linux/pkt_cls.h).
 
-With tc(8) it would be:
+The rtnetlink(7) requests correspond to these tc(8) commands:
 
     tc qdisc add dev eth0 clsact                      add_clsact
     tc filter replace dev eth0 ingress bpf da …       put_filter
@@ -28,24 +28,24 @@ _ALL_PROTOCOLS: Final = int.from_bytes(b"\x00\x03", sys.byteorder)
 PRIORITY: Final = 0x7265
 """Priority of our filter, by which Relevo recognises its own: "re" in ASCII. Filters with lower numbers run before it."""
 _HANDLE: Final = 1
-"""Number of our filter in its priority, so that a second one replaces it."""
+"""The handle of our filter within its priority. It is fixed, so that a new filter replaces the old one."""
 
 _TCA_KIND, _TCA_OPTIONS = 1, 2
 _TCA_BPF_CLASSID, _TCA_BPF_FD, _TCA_BPF_NAME, _TCA_BPF_FLAGS, _TCA_BPF_ID = 3, 6, 7, 8, 11
 _DIRECT_ACTION: Final = 1
-"""What the program returns is the fate of the packet, not the number of a class."""
+"""The program's return value is the action for the packet, not a class id."""
 
 _HEAD = struct.Struct("=BxxxiIII")
-"""``tcmsg``: family, interface, handle, parent, information: of a filter, its priority and protocol."""
+"""``tcmsg``: family, interface, handle, parent, info (for a filter: its priority and protocol)."""
 
 
 def add_clsact(sequence: int, index: int) -> bytes:
-    """Return the request for a ``clsact`` qdisc at an interface; it fails with EEXIST if there is one."""
+    """Return the request for a ``clsact`` qdisc on an interface; it fails with EEXIST if there is one."""
     return message(NEW_QDISC, ADD, sequence, _HEAD.pack(0, index, _CLSACT, _CLSACT_PARENT, 0) + text(_TCA_KIND, "clsact"))
 
 
 def put_filter(sequence: int, index: int, priority: int, program: int, name: str) -> bytes:
-    """Return the request to run the BPF program with the descriptor ``program`` on incoming packets, in place of a former one."""
+    """Return the request that attaches the BPF program with the descriptor ``program`` at ingress, replacing a previous one."""
     options = u32(_TCA_BPF_CLASSID, 1) + u32(_TCA_BPF_FD, program)
     options += text(_TCA_BPF_NAME, name) + u32(_TCA_BPF_FLAGS, _DIRECT_ACTION)
     body = _head(index, priority, _HANDLE) + text(_TCA_KIND, "bpf") + nested(_TCA_OPTIONS, options)
@@ -63,13 +63,13 @@ def list_filters(sequence: int, index: int) -> bytes:
 
 
 def priority_of(answer: Message) -> int:
-    """Return the priority of a filter in the answer to ``list_filters``."""
+    """Return the priority of a filter in the reply to ``list_filters``."""
     *_, information = unpack(_HEAD, answer.payload, "filter")
     return int(information) >> 16
 
 
 def program_of(answer: Message) -> int:
-    """Return the number of the program of a ``bpf`` filter in the answer to ``list_filters``; 0 for any other."""
+    """Return the program id of a ``bpf`` filter in the reply to ``list_filters``; 0 for any other filter."""
     values = attributes(answer.payload[_HEAD.size :])
     if bytes(values.get(_TCA_KIND, b"")) != b"bpf\0" or _TCA_OPTIONS not in values:
         return 0

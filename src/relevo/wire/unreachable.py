@@ -1,6 +1,6 @@
 """Builds the ICMP error "port unreachable" for a UDP datagram (RFC 792, RFC 4443 §3.1).
 
-The error quotes the IP and UDP headers of the datagram, by which its sender finds the socket that sent it.
+The error quotes the IP and UDP headers of the datagram, which let the sending host find the socket.
 """
 
 from __future__ import annotations

@@ -3,19 +3,19 @@
       0          1          2          3
     |   0x21   |  router  | priority |  count   |   version 2 (RFC 3768 §5.1), type 1; virtual router id
     |   auth   | interval |      checksum       |   authentication type; seconds
-    |          virtual addresses …              |
+    |          virtual IP addresses …           |
     |  secret: 8 bytes                          |
 
     |   0x31   |  router  | priority |  count   |   version 3 (RFC 9568 §5.1)
     |  interval, 12 bits  |      checksum       |   hundredths of a second
-    |          virtual addresses …              |
+    |          virtual IP addresses …           |
 
 The address family is that of the packet's source. ``admit`` checks an advert against an instance (version, interval, peers,
-secret); ``fsm.vrrp`` handles it after that, ``wire.ah`` the header of IPsec before it. Addresses are text, intervals are in
+secret); ``fsm.vrrp`` then processes it. ``wire.ah`` handles the IPsec header. Addresses are text, and intervals are in
 seconds.
 
-Programs differ in whether the checksum of version 3 over IPv4 covers the addresses of the packet: keepalived's does, that of many
-routers does not. So the caller says it with ``pseudo_header``.
+Implementations differ in whether the version 3 checksum over IPv4 covers the IP pseudo-header: it does in keepalived, but not
+in many routers. The caller therefore chooses with ``pseudo_header``.
 """
 
 from __future__ import annotations
@@ -48,12 +48,12 @@ TOS: Final = 0xC0
 _HEADER_2 = struct.Struct("!BBBBBBH")
 _HEADER_3 = struct.Struct("!BBBBHH")
 _HEADER: Final = 8
-"""Bytes of either header."""
+"""Size of either header in bytes."""
 _MAX_INTERVAL: Final = 0xFFF
 
 
 class AdvertRefusal(enum.StrEnum):
-    """Why an advert was discarded. The values are names in metrics and status; they do not change."""
+    """Why an advert was discarded. The values appear in metrics and the status, and must not change."""
 
     TRUNCATED = "truncated"
     LENGTH = "length"
@@ -88,9 +88,9 @@ class Advert(msgspec.Struct, frozen=True):
 
 
 class Envelope(msgspec.Struct, frozen=True):
-    """Addresses and TTL or hop limit of a received packet; that is ``None`` where it is not known (UDP).
+    """The addresses and the TTL or hop limit of a received packet. ``ttl`` is ``None`` if it is unknown (UDP).
 
-    ``headers`` are those of IP and AH, of a packet that has the latter.
+    ``headers`` are the IP and AH headers, if the packet has an AH header.
     """
 
     source: str
@@ -100,21 +100,21 @@ class Envelope(msgspec.Struct, frozen=True):
 
 
 def encode(advert: Advert, source: str, destination: str, *, pseudo_header: bool = True) -> bytes:
-    """Encode ``advert``. ``pseudo_header`` says whether a version 3 checksum covers the addresses of the IP header.
+    """Encode ``advert``. ``pseudo_header`` selects whether a version 3 checksum covers the addresses of the IP header.
 
     With IPv6 it must (RFC 9568 §5.2.8), unless the advert is carried in UDP.
     """
     addresses = b"".join(map(_packed, advert.addresses))
     head = (advert.version << 4 | ADVERTISEMENT, advert.virtual_router_id, advert.priority, len(advert.addresses))
     if advert.version == 2:
-        secret = advert.secret[:AUTH_LENGTH].ljust(AUTH_LENGTH, b"\0")  # there without authentication, too
+        secret = advert.secret[:AUTH_LENGTH].ljust(AUTH_LENGTH, b"\0")  # present even without authentication
         return _with_checksum(_HEADER_2.pack(*head, advert.auth_type, int(advert.interval_s), 0) + addresses + secret)
     packet = _HEADER_3.pack(*head, round(advert.interval_s * 100) & _MAX_INTERVAL, 0) + addresses
     return _with_checksum(packet, _pseudo_header(source, destination, len(packet)) if pseudo_header else b"")
 
 
 def with_trailer(data: bytes, trailer: bytes, source: str, destination: str, *, pseudo_header: bool = True) -> bytes:
-    """Return an encoded advert with a trailer behind it, which the checksum covers with IPv6 alone."""
+    """Append a trailer to an encoded advert. The checksum covers the trailer only with IPv6."""
     packet = data + trailer
     if ":" not in source or not pseudo_header:
         return packet
@@ -122,13 +122,13 @@ def with_trailer(data: bytes, trailer: bytes, source: str, destination: str, *, 
 
 
 def _with_checksum(packet: bytes, covered_too: bytes = b"") -> bytes:
-    """Return a packet with the checksum over itself and what is ``covered_too``."""
+    """Return a packet with its checksum computed over ``covered_too`` and the packet."""
     blank = packet[:6] + b"\0\0" + packet[8:]
     return packet[:6] + internet_checksum(covered_too + blank).to_bytes(2, "big") + packet[8:]
 
 
 def _pseudo_header(source: str, destination: str, length: int) -> bytes:
-    """Return the bytes that are put before the packet for its checksum (RFC 5798 §5.2.8, RFC 8200 §8.1)."""
+    """Return the pseudo-header for the checksum (RFC 5798 §5.2.8, RFC 8200 §8.1)."""
     if ":" in source:
         return _packed(source) + _packed(destination) + struct.pack("!II", length, PROTOCOL)
     return _packed(source) + _packed(destination) + struct.pack("!HH", PROTOCOL, length)
@@ -137,20 +137,20 @@ def _pseudo_header(source: str, destination: str, length: int) -> bytes:
 def split(data: bytes, envelope: Envelope, length: int) -> tuple[bytes, bytes]:
     """Split a packet into the advert and a trailer of ``length`` bytes, which is empty if there is none.
 
-    While signatures are being introduced, some nodes send adverts without one. What has another length is left to ``decode``.
+    While signing is being rolled out, some nodes send unsigned adverts. ``decode`` rejects a packet of any other length.
     """
     end = _advert_length(data, ipv6=":" in envelope.source) if len(data) >= _HEADER else len(data)
     return (data[:end], data[end:]) if len(data) == end + length else (data, b"")
 
 
 def _advert_length(data: bytes, *, ipv6: bool) -> int:
-    """Return the length that an advert must have by its header, which is complete."""
+    """Return the length of an advert according to its header, which must be complete."""
     version, count = data[0] >> 4, data[3]
     return _HEADER + (16 if ipv6 else 4) * count + (AUTH_LENGTH if version == 2 else 0)
 
 
 def decode(data: bytes, envelope: Envelope, *, pseudo_header: bool = True, trailer: bytes = b"") -> Advert | AdvertRefusal:
-    """Decode an advert that arrived in ``envelope`` with a ``trailer`` behind it, or return why it is refused."""
+    """Decode an advert that arrived in ``envelope``, followed by ``trailer``, or return the reason for discarding it."""
     if len(data) < _HEADER:
         return AdvertRefusal.TRUNCATED
     version, kind = data[0] >> 4, data[0] & 0x0F
@@ -158,7 +158,7 @@ def decode(data: bytes, envelope: Envelope, *, pseudo_header: bool = True, trail
         return AdvertRefusal.VERSION
     if kind != ADVERTISEMENT:
         return AdvertRefusal.TYPE
-    # Peers by unicast may be behind routers: ``admit`` knows how many.
+    # Unicast peers may be behind routers, so ``admit`` checks their TTL.
     if envelope.ttl not in (None, TTL) and is_multicast(envelope.destination):
         return AdvertRefusal.TTL
     ipv6 = ":" in envelope.source
@@ -176,7 +176,7 @@ def decode(data: bytes, envelope: Envelope, *, pseudo_header: bool = True, trail
 
 
 def _unpack(data: bytes, version: int, *, ipv6: bool) -> Advert:
-    """Return the fields of an advert whose length and checksum are right."""
+    """Return the fields of an advert whose length and checksum are valid."""
     size, text = (16, _text6) if ipv6 else (4, dotted)
     end = _HEADER + size * data[3]
     addresses = tuple(text(data[at : at + size]) for at in range(_HEADER, end, size))
@@ -195,17 +195,17 @@ def virtual_router_id(data: bytes) -> int | None:
 def admit(advert: Advert, envelope: Envelope, instance: VrrpInstance, own_address: str, master: str = "") -> AdvertRefusal | None:
     """Return why ``instance`` must discard ``advert``, or ``None`` to process it (RFC 9568 §7.1, RFC 3768 §7.1).
 
-    The ``master`` that it follows stays of its cluster, also when a reload has brought other addresses to one of the two first.
+    The current ``master`` always belongs to the same cluster, even if a reload changed the VIPs on one of the two nodes first.
     """
     if envelope.source == own_address:
         return AdvertRefusal.OWN
     is_peer = envelope.source in instance.unicast_peers
     is_foreign = envelope.source != master and _shares_no_address(advert, instance)
     if is_foreign and not instance.unicast_peers and is_multicast(envelope.destination):
-        return AdvertRefusal.OTHER_CLUSTER  # before the rest: its version and password are its own affair
+        return AdvertRefusal.OTHER_CLUSTER  # checked first: another cluster's version and password are irrelevant
     if advert.version != instance.version:
         return AdvertRefusal.VERSION
-    # Raw sockets get every packet of the protocol: adverts of a multicast router with the same number reach one with peers, too.
+    # A raw socket receives every VRRP packet, so a unicast instance also gets multicast adverts with the same VRID.
     if is_multicast(envelope.destination) == bool(instance.unicast_peers):
         return AdvertRefusal.MODE
     if instance.unicast_peers and not is_peer and (_hears_peers_alone(instance) or is_foreign):
@@ -218,35 +218,35 @@ def admit(advert: Advert, envelope: Envelope, instance: VrrpInstance, own_addres
 
 
 def _shares_no_address(advert: Advert, instance: VrrpInstance) -> bool:
-    """Return whether an advert is for other addresses altogether: to give way to it would leave ours with nobody."""
+    """Whether an advert has none of our VIPs. Stepping down for it would leave our VIPs without a master."""
     configured = {virtual.address for virtual in instance.all_addresses}
     return bool(advert.addresses and instance.addresses) and configured.isdisjoint(advert.addresses)
 
 
 def _hears_peers_alone(instance: VrrpInstance) -> bool:
-    """Limits of the TTL imply ``check_unicast_src`` (keepalived's vrrp_data.c). UDP may come from anywhere."""
+    """TTL limits imply ``check_unicast_src`` (keepalived's vrrp_data.c). So does UDP, which may come from anywhere."""
     return instance.check_unicast_src or bool(instance.peer_limits or instance.transport.udp_port)
 
 
 def _admit_2(advert: Advert, instance: VrrpInstance) -> AdvertRefusal | None:
-    """Return why an advert of version 2 is discarded. In version 3 nothing authenticates, and backups take over the interval."""
+    """Return why a version 2 advert is discarded. Version 3 has no authentication, and its backups adopt the interval."""
     if advert.auth_type != auth_type(instance):
         return AdvertRefusal.AUTHENTICATION_TYPE
-    # An ordinary comparison does: each advert shows the secret to everybody on the link.
+    # No constant-time comparison is needed: every advert carries the secret in clear text.
     if advert.auth_type == AUTH_PASS and advert.secret != secret_of(instance):
         return AdvertRefusal.AUTHENTICATION
     return AdvertRefusal.INTERVAL if advert.interval_s != instance.advert_interval_s else None
 
 
 def auth_type(instance: VrrpInstance) -> int:
-    """Return the authentication type in adverts of ``instance``, as version 2 numbers them."""
+    """Return the version 2 authentication type in the adverts of ``instance``."""
     if instance.authentication is None:
         return AUTH_NONE
     return AUTH_AH if instance.authentication.type is AuthenticationType.AH else AUTH_PASS
 
 
 def secret_of(instance: VrrpInstance) -> bytes:
-    """Return the secret of ``instance``: eight bytes, zero-padded. Adverts with PASS carry it, AH has it as its key."""
+    """Return the secret of ``instance``: eight bytes, zero-padded. PASS adverts carry it, and AH uses it as the key."""
     if instance.authentication is None:
         return b""
     return bytes_of(instance.authentication.password)[:AUTH_LENGTH].ljust(AUTH_LENGTH, b"\0")
@@ -268,5 +268,5 @@ def _text6(packed: bytes) -> str:
 
 
 def address_rank(address: str) -> int:
-    """Return the rank of an address in ties of priority: the greater wins (RFC 9568 §6.4.3)."""
+    """Return the rank of an address for breaking priority ties: the higher address wins (RFC 9568 §6.4.3)."""
     return int(ip_address(address))

@@ -1,4 +1,4 @@
-"""IPsec policies of the kernel (linux/xfrm.h): where packets to a network may not leave as they are."""
+"""Reads the kernel's IPsec (XFRM) policies (linux/xfrm.h), to find destinations whose packets are encrypted or blocked."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from relevo.wire.netlink import LIST, Fault, Malformed, Message, attributes, mes
 NEW_POLICY: Final = 19
 GET_POLICY: Final = 21
 POLICY_CHANGES: Final = 1 << 3
-"""The multicast group that tells of changes (XFRMNLGRP_POLICY), as a bit of a socket's address."""
+"""The multicast group for change notifications (XFRMNLGRP_POLICY), as a bit in the socket address."""
 _IPV4, _IPV6 = 2, 10
 _OUT, _ALLOW = 1, 0
 _XFRMA_TMPL, _XFRMA_MARK, _XFRMA_IF_ID = 5, 21, 31
 _PROTOCOLS: Final = frozenset((0, 1, 4, 6, 17, 41, 58))
-"""Any, and those that a plane sends: ICMP, TCP, UDP, and the tunnels of ``lb_kind TUN``."""
+"""Any protocol, and those that a data plane sends: ICMP, TCP, UDP, and the tunnels of ``lb_kind TUN``."""
 
 _POLICY = struct.Struct("=16s16s8xHBBB3xiI64x32xIIBBBB4x")
 """``xfrm_userpolicy_info``: selector (destination, source, ports, family, lengths of the prefixes, protocol, interface, user),
-life times, priority, index, direction, action, flags, share."""
+lifetimes, priority, index, direction, action, flags, share."""
 _POLICY_ID: Final = 64
 """Bytes of ``xfrm_userpolicy_id``, the header of a request; zeros select every policy."""
 
@@ -32,10 +32,10 @@ def list_policies(sequence: int) -> bytes:
 
 
 def guarded_networks(answers: Iterable[Message], *, by_mark: bool = False) -> Iterator[IPv4Network | IPv6Network]:
-    """Return the destinations of policies that may encrypt or block what a plane sends, from the answers to ``list_policies``.
+    """Return the destinations of policies that may encrypt or block forwarded packets, from the replies to ``list_policies``.
 
-    A VPN by routes has a policy for every address, which holds only for what its interface sends: by ``if_id``, or by a mark
-    (VTI). ``by_mark`` asks for the latter alone, since a firewall can set the mark too.
+    A route-based VPN has a policy for all addresses, which applies only to its interface: by ``if_id``, or by a mark (VTI).
+    ``by_mark`` selects only the latter policies, because a firewall can set the mark too.
     """
     for answer in answers:
         if answer.type != NEW_POLICY:
@@ -44,11 +44,11 @@ def guarded_networks(answers: Iterable[Message], *, by_mark: bool = False) -> It
         if direction != _OUT or family not in (_IPV4, _IPV6) or protocol not in _PROTOCOLS:
             continue
         if length > (32 if family == _IPV4 else 128):
-            raise Malformed(Fault.VALUE, "the prefix of a policy")
+            raise Malformed(Fault.VALUE, "policy prefix length")
         details = attributes(answer.payload[_POLICY.size :])
         if any(details.get(_XFRMA_IF_ID, b"")) or (action == _ALLOW and _XFRMA_TMPL not in details):  # the latter is a bypass
             continue
         is_by_mark = length == 0 and any(details.get(_XFRMA_MARK, b"")[:4])  # the mark's value; its mask follows
         if is_by_mark == by_mark:
-            # The field has room for an IPv6 address; one of IPv4 is in its first four bytes.
+            # The field has room for an IPv6 address. An IPv4 address is in its first four bytes.
             yield ip_network((destination[:4] if family == _IPV4 else destination, length), strict=False)
