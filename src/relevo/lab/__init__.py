@@ -1,7 +1,7 @@
-"""The lab: the cluster of given configuration files on one machine, and a drill that takes it through an administrator's checks.
+"""The lab runs a cluster from its configuration files on one host. The drill tests that cluster as an administrator would.
 
-the files       sealing (nothing reaches beyond the lab) → topology (which machines) → rewrite (fit for the stage)
-the machines    stages: namespaces, or loopback addresses
-what runs       cluster starts and stops: processes, servers, routing, dashboards
-the checks      drill runs the steps, which send their requests through client
+configuration   sanitise_config (no effects outside the lab) → topology (hosts) → adapt_config (changes for the backend)
+hosts           backends: network namespaces or loopback addresses
+processes       cluster starts and stops the daemons, the servers and BIRD; dashboards relays the web pages
+tests           drill runs the steps, which send their requests through client
 """

@@ -1,9 +1,9 @@
-"""Adapts a configuration to a stage: other addresses, higher ports, VRRP over UDP, shorter times.
+"""Adapts a configuration to a lab backend: different addresses, higher ports, VRRP over UDP, shorter intervals.
 
     virtual_server 192.168.6.240 80 {          virtual_server 127.0.6.240 8080 {
         delay_loop 30                    →         delay_loop 3.00
 
-The text is edited in place, word by word: everything else stays as the administrator wrote it.
+The text is edited in place, word by word, so everything else stays as the administrator wrote it.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ HEADS = ("virtual_server", "real_server", "sorry_server", "smtp_server")
 """Keywords followed by an address and a port."""
 TIMES = ("delay_loop", "warmup", "persistence_timeout")
 USUAL_DELAY_LOOP_S = 60.0
-"""Of a virtual server that states none."""
+"""Default ``delay_loop`` of a virtual server."""
 SHORTEST_DELAY_S = 0.01
-"""No check is sped up beyond this interval."""
+"""Lower limit for an interval that is shortened."""
 ON_INTERFACE = (
     *("interface", "track_interface", "default_interface", "bind_if"),
     *("lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_sync_daemon_inteface"),
@@ -34,11 +34,11 @@ ON_INTERFACE = (
 """Keywords followed by an interface, or by a block of them."""
 FORWARDING = ("lb_kind", "lvs_method", "sorry_server_lvs_method")
 _PROXY_PLANE = "\nglobal_defs {\n    data_plane proxy\n}\n"
-"""``data_plane auto`` takes the proxy if every service has a loopback address. A firewall mark has no address."""
+"""``data_plane auto`` selects the proxy if every service has a loopback address, but a firewall mark has no address."""
 
 
 class Changes(msgspec.Struct, frozen=True):
-    """What to change in a file. The default of each field changes nothing."""
+    """The changes to apply to a file. The default of each field changes nothing."""
 
     address: Callable[[str], str] = lambda text: text
     port: Callable[[int], int] = lambda number: number
@@ -47,14 +47,16 @@ class Changes(msgspec.Struct, frozen=True):
     mail_server: str = ""  # address and port for ``smtp_server``
     interface: str = ""  # replaces every interface name
     switches: str = ""
-    """A folder. Each ``vrrp_script`` succeeds while its ``switch_name`` exists there: what it would test is not in the lab."""
+    """A directory. Each ``vrrp_script`` is replaced by a test for the file ``switch_name`` in it, as its target is not in the
+    lab.
+    """
     routing: Mapping[str, str] = {}  # keywords of ``bgp`` for the lab's routing daemon
     proxied: bool = False
-    """Use the proxy plane: DR and TUN become NAT, and ``preempt_when_synced`` goes, as that plane synchronises nothing."""
+    """Use the proxy data plane, which has no connection sync: DR and TUN become NAT, and ``preempt_when_synced`` is removed."""
 
 
 def rewrite(text: str, changes: Changes) -> str:
-    """Return ``text`` with ``changes`` made. Included files are not followed."""
+    """Return ``text`` with ``changes`` applied. Included files are not followed."""
     tree = parse(text, "", lambda pattern, including: [], Findings())
     edits = Edits(tree.sources[""])
     for statement in tree.statements:
@@ -64,12 +66,14 @@ def rewrite(text: str, changes: Changes) -> str:
 
 
 def shortened_timeout(timeout_s: float, speed_up: float) -> int:
-    """Return a persistence timeout in whole seconds, as it has to be, when it is divided by ``speed_up``. 0 stays "off"."""
+    """Divide a persistence timeout by ``speed_up`` and round it to whole seconds, as required. 0 (off) stays 0."""
     return round(timeout_s) if speed_up == 1.0 or not timeout_s else max(2, round(timeout_s / speed_up))
 
 
 def switch_name(script: str) -> str:
-    """Return the name of the file that a script of this name depends on: the name of a script may have any characters."""
+    """Return the name of the file that controls a script's result. It is hex-encoded, as script names may contain any
+    character.
+    """
     return script.encode().hex()
 
 
@@ -98,7 +102,7 @@ def _visit(statement: Statement, changes: Changes, edits: Edits) -> None:
 
 
 def _move_addresses(statement: Statement, changes: Changes, edits: Edits) -> None:
-    for number, word in enumerate((statement.keyword, *statement.args)):  # in a list of addresses, one is the keyword
+    for number, word in enumerate((statement.keyword, *statement.args)):  # in an address list, the keyword is an address too
         address, slash, length = word.partition("/")
         if ADDRESS.fullmatch(address) and changes.address(address) != address:
             edits.word(statement, number, changes.address(address) + slash + length)
@@ -110,7 +114,7 @@ def _proxy(statement: Statement, edits: Edits) -> None:
     if statement.keyword == "data_plane" and statement.args:
         edits.word(statement, 1, "proxy")
     elif statement.keyword in FORWARDING and statement.args[:1] in (["DR"], ["TUN"]):
-        _replace_from(statement, 1, "NAT", edits)  # a tunnel has more words
+        _replace_from(statement, 1, "NAT", edits)  # TUN may be followed by tunnel options
     elif statement.keyword == "preempt_when_synced":
         _replace_from(statement, 0, "", edits)
 
@@ -122,7 +126,7 @@ def _declares_mark(statement: Statement) -> bool:
 
 
 def _speed_up(statement: Statement, speed_up: float, edits: Edits) -> None:
-    """Shorten a time that the file states; write into a service those for which it would get the default."""
+    """Shorten a configured time. For a virtual server that relies on a default, insert the shortened default."""
 
     def shortened(keyword: str, seconds: float) -> str:
         if keyword == "persistence_timeout":
@@ -135,7 +139,7 @@ def _speed_up(statement: Statement, speed_up: float, edits: Edits) -> None:
         edits.append(statement, shortened(statement.keyword, USUAL_PERSISTENCE_S))
     elif statement.keyword == "virtual_server" and statement.block:
         defaults = {"delay_loop": USUAL_DELAY_LOOP_S}
-        if any(inner.keyword == "persistence_granularity" for inner in statement.block):  # it turns persistence on
+        if any(inner.keyword == "persistence_granularity" for inner in statement.block):  # implies persistence
             defaults["persistence_timeout"] = USUAL_PERSISTENCE_S
         stated = {inner.keyword for inner in statement.block if _states_time(inner)}
         if missing := [keyword for keyword in defaults if keyword not in stated]:
@@ -161,7 +165,7 @@ def _move_interface(statement: Statement, name: str, edits: Edits) -> None:
 def _switch(statement: Statement, file: str, edits: Edits) -> None:
     for inner in statement.block or ():
         if inner.keyword == "script" and inner.args:
-            _replace_from(inner, 1, f'"/usr/bin/test -e {file}"', edits)  # a command without quotes has more words
+            _replace_from(inner, 1, f'"/usr/bin/test -e {file}"', edits)  # an unquoted command has several words
 
 
 def _route(statement: Statement, missing: dict[str, str], edits: Edits) -> None:
@@ -180,6 +184,6 @@ def _move_mail_server(statement: Statement, server: str, edits: Edits) -> None:
 
 
 def _replace_from(statement: Statement, first: int, text: str, edits: Edits) -> None:
-    """Replace the words of a statement from number ``first`` on; the keyword is number 0."""
+    """Replace the words of a statement, starting at index ``first``; the keyword has index 0."""
     for number in range(first, len(statement.args) + 1):
         edits.word(statement, number, text if number == first else "")

@@ -1,7 +1,7 @@
-"""Where the lab's machines are: in network namespaces, or on the loopback network of this one.
+"""Lab backends: the lab's hosts are either network namespaces or loopback addresses of the local host.
 
-``choose_stage`` takes namespaces where the system allows them. They have no names and belong to processes that die with the
-lab, so that a crash leaves nothing behind.
+``choose_stage`` prefers namespaces if the system allows them. They are anonymous and belong to processes that exit with the
+lab, so a crash leaves nothing behind.
 """
 
 from __future__ import annotations
@@ -30,38 +30,38 @@ from relevo.node.vrrp.reconcile_addresses import virtual_addresses
 from relevo.planes import registry
 
 VRRP_PORT = 3112
-"""UDP port of adverts on the loopback stage."""
+"""UDP port for adverts on the loopback backend."""
 LOOPBACK = "lo"
 LOCALHOST = "127.0.0.1"
 UNUSED_PEER = "127.0.6.255"
-"""Unicast peer of a director that is alone: ``unicast_peer`` needs an address. No machine has this one."""
+"""Unicast peer of a single director, because ``unicast_peer`` requires an address. No host has this one."""
 
 
 class Stage(ABC):
-    """Provides machines for a topology."""
+    """Provides the hosts for a topology."""
 
     name: str
     description: str
 
     @abstractmethod
     def build(self, topology: Topology) -> Topology:
-        """Make the machines; return the topology with the addresses and ports of this stage."""
+        """Create the hosts; return the topology with the addresses and ports of this backend."""
 
     @abstractmethod
     def changes(self, topology: Topology, director: Host) -> Changes:
-        """Return how a director's file must be adapted to this stage."""
+        """Return the changes that adapt a director's file to this backend."""
 
     @abstractmethod
     def inside(self, host: Host) -> contextlib.AbstractContextManager[None]:
-        """Let this thread make sockets and processes on ``host`` while the context lasts."""
+        """Return a context in which the sockets and processes that this thread creates belong to ``host``."""
 
     @abstractmethod
     def set_link(self, host: Host, connected: bool) -> None:
-        """Connect a machine to the LAN, or disconnect it."""
+        """Connect a host to the LAN, or disconnect it."""
 
     @abstractmethod
     def drop_virtual_addresses(self, director: Host) -> None:
-        """Remove what a crashed director has set on its interfaces: a machine that boots does not have it."""
+        """Remove the VIPs of a crashed director, as a reboot would."""
 
     @abstractmethod
     def client_address(self, number: int) -> str:
@@ -69,23 +69,23 @@ class Stage(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Remove the machines."""
+        """Remove the hosts."""
 
 
 class Loopback(Stage):
-    """All machines are addresses of 127.0.6.0/24; adverts travel in UDP. Works in any container."""
+    """All hosts are addresses in 127.0.6.0/24, and adverts are sent over UDP. This works in any container."""
 
     name = "loopback"
 
     def __init__(self, reason: str) -> None:
-        self.description = f"loopback addresses ({reason}); VRRP over UDP, ports below 1024 shifted by {PORT_SHIFT}"
-        self.description += ", the proxy plane"
+        self.description = f"loopback addresses ({reason}); VRRP over UDP, {PORT_SHIFT} added to ports below 1024"
+        self.description += ", proxy data plane"
         self._local_addresses: dict[str, str] = {}
 
     def build(self, topology: Topology) -> Topology:
-        """Give every machine an address in 127.0.6.0/24, keeping the last number where it is free."""
+        """Give every host an address in 127.0.6.0/24, keeping its last octet if that is free."""
         if topology.router is not None:
-            raise LabError("this cluster announces routes, which needs network namespaces")
+            raise LabError("cannot run this cluster on the loopback backend: BGP announcements require network namespaces")
         for host in topology.hosts():
             host.address = self._address(host.address)
             host.interface = LOOPBACK
@@ -107,9 +107,9 @@ class Loopback(Stage):
         return port + PORT_SHIFT if port < 1024 else port
 
     def changes(self, topology: Topology, director: Host) -> Changes:
-        """Move addresses and ports; carry adverts in UDP between the directors.
+        """Remap addresses and ports, and send adverts over UDP.
 
-        The network is this machine's own, so a plane in the kernel must stay out of it, whatever the file names.
+        The lab shares the network of the local host, so it must never load a kernel data plane, even if the file selects one.
         """
         peers = [other.address for other in topology.directors if other is not director] or [UNUSED_PEER]
         lines = [f"vrrp_transport udp {VRRP_PORT}", f"unicast_src_ip {director.address}"]
@@ -125,43 +125,43 @@ class Loopback(Stage):
         )
 
     def _address_in_file(self, address: str) -> str:
-        """Return the loopback address for one in a file; netmasks, wildcards and multicast groups stay."""
+        """Map an address in a file to a loopback address. Netmasks, wildcards and multicast groups are not changed."""
         if address.startswith(("127.", "255.", "0.", "224.")):
             return address
         return self._address(address)
 
     @contextlib.contextmanager
     def inside(self, host: Host) -> Iterator[None]:
-        """Do nothing: every machine is this one."""
+        """Do nothing: all hosts share the local network namespace."""
         yield
 
     def set_link(self, host: Host, connected: bool) -> None:
-        """Do nothing: loopback addresses have no links. A crash is only the end of the processes."""
+        """Do nothing: loopback addresses have no links, so a crash only terminates the processes."""
 
     def drop_virtual_addresses(self, director: Host) -> None:
-        """Do nothing: every machine has all loopback addresses."""
+        """Do nothing: all loopback addresses are always local."""
 
     def client_address(self, number: int) -> str:
         """Clients are 127.7.0.1 and up."""
         return f"127.7.{(number + 1) // 256}.{(number + 1) % 256}"
 
     def close(self) -> None:
-        """Do nothing: no machines were made."""
+        """Do nothing: no hosts were created."""
 
 
 class Namespaces(Stage):
-    """A network namespace for each machine, connected by a bridge."""
+    """One network namespace for each host, connected by a bridge."""
 
     name = "namespaces"
 
     def __init__(self, how: str = "as root") -> None:
-        self.description = f"network namespaces {how}, a bridge as the LAN, real VRRP"
+        self.description = f"network namespaces {how}, connected by a bridge; standard VRRP"
         own_bpf_file_system()
         self._namespaces = NetworkNamespaces()
         self._topology: Topology | None = None
 
     def build(self, topology: Topology) -> Topology:
-        """Make a namespace for each machine, with a veth pair to the bridge."""
+        """Create a namespace for each host, with a veth pair to the bridge."""
         self._topology = topology
         self._namespaces.make("lan")
         with self._namespaces.inside("lan"), netlink() as ip:
@@ -179,7 +179,7 @@ class Namespaces(Stage):
     def _connect(self, host: Host, number: int, topology: Topology) -> None:
         port = f"p{number}"
         with self._namespaces.inside("lan"), netlink() as ip:
-            # The other end is made in the machine's namespace: here, a second "eth0" would be refused.
+            # Create the peer in the host's namespace: in this one, a second "eth0" would be a duplicate name.
             peer = {"ifname": host.interface, "net_ns_fd": self._namespaces.descriptor(host.name)}
             ip.link("add", ifname=port, kind="veth", peer=peer)
             ip.link("set", index=index_of(ip, port), master=index_of(ip, "br0"))
@@ -191,17 +191,17 @@ class Namespaces(Stage):
             bring_up(ip, host.interface)
 
     def _client_network(self, topology: Topology) -> None:
-        """Give the client a whole network of addresses, with a route to it on every machine.
+        """Give the client a whole subnet of addresses, and add a route to it on every host.
 
-        With NAT, a server sees the client's address, and its answers must return through the director: its gateway to the
-        clients is the virtual address, as in LVS-NAT.
+        With NAT, a server sees the client's address and its replies must return through the director. Its gateway to the
+        clients is therefore the VIP, as in LVS-NAT.
         """
         configurations = [director.configuration for director in topology.directors if director.configuration is not None]
         if not all(registry.needs_process(registry.choose(configuration).name) for configuration in configurations):
-            prepare_for_packets(topology)  # a plane with a process answers by itself, and servers need nothing
+            prepare_for_packets(topology)  # a proxy opens its own connections, so the servers need no setup
         for host in topology.hosts():
             with self._namespaces.inside(host.name), netlink() as ip:
-                if host is topology.client:  # as "ip route add local" does: all of the network are its own addresses
+                if host is topology.client:  # like "ip route add local": every address in the subnet is local
                     ip.route("add", dst=str(CLIENTS), type="local", table=255, oif=index_of(ip, "lo"), scope="host")
                 else:
                     ip.route("add", dst=str(CLIENTS), gateway=host.return_gateway or topology.client.address)
@@ -216,10 +216,10 @@ class Namespaces(Stage):
                 self._own_virtual_addresses(host)
         gateways = sorted({host.return_gateway for host in topology.servers if host.return_gateway})
         if gateways:
-            self.description += f"; servers route to clients through {' and '.join(gateways)}, as NAT needs it"
+            self.description += f"; servers route to clients through {' and '.join(gateways)}, as NAT requires"
 
     def _own_virtual_addresses(self, host: Host) -> None:
-        """Add the virtual addresses to a server's loopback, without answering ARP for them, as DR needs it."""
+        """Add the VIPs to a server's loopback interface and suppress ARP replies for them, as DR requires."""
         with self._namespaces.inside(host.name), netlink() as ip:
             for name, value in (("arp_ignore", "1"), ("arp_announce", "2")):
                 Path(f"/proc/sys/net/ipv4/conf/all/{name}").write_text(value, encoding="ascii")
@@ -227,17 +227,17 @@ class Namespaces(Stage):
                 ip.addr("add", index=index_of(ip, "lo"), address=address, prefixlen=32)
 
     def changes(self, topology: Topology, director: Host) -> Changes:
-        """Send mails to the director's inbox; a file that does so already runs as it is."""
+        """Redirect emails to the director's inbox. A file that already sends them there is not changed."""
         if director.inbox is None or director.model.global_defs.mail.server == Endpoint(LOCALHOST, director.inbox.port):
             return Changes()
         return Changes(mail_server=f"{LOCALHOST} {director.inbox.port}")
 
     def inside(self, host: Host) -> contextlib.AbstractContextManager[None]:
-        """Enter the machine's namespace."""
+        """Enter the host's namespace."""
         return self._namespaces.inside(host.name)
 
     def set_link(self, host: Host, connected: bool) -> None:
-        """Set the bridge's end of the link up or down, so that the machine has a carrier or none; wait until it has one."""
+        """Set the bridge port of a host up or down, which changes the host's carrier. On connect, wait for the carrier."""
         assert self._topology is not None
         port = f"p{self._topology.hosts().index(host)}"
         with self._namespaces.inside("lan"), netlink() as ip:
@@ -246,11 +246,11 @@ class Namespaces(Stage):
             self._await_carrier(host)
 
     def drop_virtual_addresses(self, director: Host) -> None:
-        """Remove them: its kernel would use them until its daemon runs again."""
+        """Remove the VIPs. Otherwise the kernel would answer for them until the daemon restarts."""
         virtual = {declared.address for instance in director.model.vrrp_instances for declared in virtual_addresses(instance)}
         with self.inside(director), netlink() as ip:
             for entry in ip.get_addr():
-                address = entry.get_attr("IFA_LOCAL") or entry.get_attr("IFA_ADDRESS")  # IPv6 has the latter alone
+                address = entry.get_attr("IFA_LOCAL") or entry.get_attr("IFA_ADDRESS")  # IPv6 has only IFA_ADDRESS
                 if address in virtual:
                     ip.addr("del", index=entry["index"], address=address, prefixlen=entry["prefixlen"])
 
@@ -268,14 +268,14 @@ class Namespaces(Stage):
 
 
 def choose_stage(name: str) -> Stage:
-    """Return the stage of that name; for ``auto``, namespaces where possible, else loopback. ``LabError`` without it."""
+    """Return the named backend, or raise ``LabError``. ``auto`` selects namespaces if they are available, else loopback."""
     if name == "loopback":
-        return Loopback("as asked")
+        return Loopback("as requested")
     reason = unavailable_reason()
     if reason and name == "namespaces":
-        raise LabError(f"no network namespaces here: {reason}", hint="--stage loopback works everywhere")
+        raise LabError(f"network namespaces are not available: {reason}", hint="use --stage loopback, which works everywhere")
     if reason:
-        return Loopback(f"no network namespaces here: {reason}")
+        return Loopback(f"network namespaces are not available: {reason}")
     if os.geteuid() == 0:
         return Namespaces()
     become_root_of_a_user_namespace()

@@ -1,4 +1,4 @@
-"""The lab's client: asks which server answers, holds connections, and measures gaps."""
+"""The lab's client: identifies the server that answers, keeps connections open, and measures service interruptions."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from relevo.model import Endpoint, Protocol
 
 TIMEOUT_S = 2.0
 PROBE_S = 0.005
-"""Seconds between two probes: the resolution with which gaps are measured."""
+"""Seconds between two probes, which is the resolution of the measured interruptions."""
 HOLDING = 1000
-"""Number of the first client that holds a connection."""
+"""Number of the first client that keeps a connection open."""
 PROBING = range(2000, 5000)
-"""Numbers of the clients that probe, in turn."""
+"""Numbers of the clients that send probes, used in rotation."""
 _BIND_ADDRESS_NO_PORT = 24
 """ip(7): the port is chosen by connect(2), so that connections to several services may share one."""
 _NO_LINGER = struct.pack("ii", 1, 0)
@@ -33,9 +33,9 @@ _REQUEST = b"GET / HTTP/1.1\r\nHost: lab\r\nConnection: %s\r\n\r\n"
 
 
 class Client:
-    """Opens connections on the client's machine; ``number`` chooses one of its source addresses.
+    """Opens connections from the client host; ``number`` selects one of its source addresses.
 
-    With ``abrupt`` it resets a connection after the answer, so that no closing connection keeps a persistence template.
+    With ``abrupt``, a connection is reset after the response, so that closing connections do not pin a persistence template.
     """
 
     def __init__(self, stage: Stage, host: Host, *, abrupt: bool = False) -> None:
@@ -53,7 +53,7 @@ class Client:
         return sock
 
     def who(self, service: Endpoint, number: int = 0) -> str:
-        """Connect to a service and return the name of the server that answers, empty when none does."""
+        """Connect to a service and return the name of the server that answers, or an empty string on failure."""
         with self.open(number) as sock:
             if self._abrupt:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
@@ -64,7 +64,7 @@ class Client:
                 return ""
 
     def hold(self, service: Endpoint, count: int) -> list[socket.socket]:
-        """Open connections and return those that have been answered once; they stay open."""
+        """Open ``count`` connections and return those that received a response. They stay open."""
         held = []
         for number in range(HOLDING, HOLDING + count):
             sock = self.open(number)
@@ -93,7 +93,7 @@ def greet(sock: socket.socket, service: Endpoint, *, close: bool = True) -> str:
 
 
 def still_alive(sock: socket.socket, service: Endpoint) -> bool:
-    """Whether a held connection still answers."""
+    """Whether an open connection still works."""
     try:
         if kind_of(service.port, Protocol.TCP) == "smtp":
             sock.sendall(b"NOOP\r\n")
@@ -104,7 +104,7 @@ def still_alive(sock: socket.socket, service: Endpoint) -> bool:
 
 
 class Probes(msgspec.Struct):
-    """Results of a prober: times of answers, number of probes, and how many were refused, reset or never answered."""
+    """Results of a prober: response times, the number of probes sent, and the number that were refused, reset or timed out."""
 
     interval_s: float
     begun_at: float = 0.0
@@ -114,19 +114,21 @@ class Probes(msgspec.Struct):
     failed: int = 0
 
     def longest_gap_s(self) -> float:
-        """Longest time without an answer, after the last one too: a service that never comes back has a gap as well."""
+        """Return the longest time without a response. The time after the last one is included, in case the service never
+        recovers.
+        """
         return max(later - earlier for earlier, later in pairwise((self.begun_at, *self.answers, self.ended_at)))
 
 
 _PROBE_TIMEOUT_S = 1.0
 Waiting = dict[int, tuple[socket.socket, float]]
-"""Connections without an answer yet, by descriptor, and when they were begun."""
+"""Pending connections and their start times, by file descriptor."""
 
 
 class Prober:
-    """Opens a connection every ``interval_s``, each from its own client address, and records when the service answered.
+    """Opens a connection every ``interval_s``, each from a different client address, and records when the service responds.
 
-    Probes do not wait for each other: a probe that is lost in a gap does not delay the first answer after it.
+    Probes run concurrently, so a probe that is lost during an outage does not delay the first response after it.
     """
 
     def __init__(self, client: Client, service: Endpoint, interval_s: float) -> None:
@@ -139,7 +141,7 @@ class Prober:
 
     @contextlib.contextmanager
     def running(self) -> Iterator[Probes]:
-        """Probe while the context lasts."""
+        """Send probes for the duration of the context."""
         self.probes.begun_at = time.monotonic()
         self._thread.start()
         try:
@@ -150,25 +152,25 @@ class Prober:
             self._thread.join()
 
     def _run(self) -> None:
-        """Body of the prober's thread. It enters the client's network namespace alone: each thread has its own (setns(2))."""
+        """Run the probe loop. Only this thread enters the client's network namespace, as setns(2) applies per thread."""
         poll = select.epoll()
         waiting: Waiting = {}
         due = time.monotonic()
         while not self._stop.is_set():
             now = time.monotonic()
             if now >= due:
-                due = max(due + self.probes.interval_s, now)  # after a pause of this process, probes are not sent in a heap
+                due = max(due + self.probes.interval_s, now)  # avoid a burst of probes after this process was stalled
                 sock = self._client.open(PROBING[self.probes.sent % len(PROBING)])
                 sock.setblocking(False)
                 self.probes.sent += 1
                 sock.connect_ex((self._service.address, self._service.port))
                 waiting[sock.fileno()] = (sock, now)
-                poll.register(sock.fileno(), select.EPOLLOUT if self._http else select.EPOLLIN)  # a mail server speaks first
+                poll.register(sock.fileno(), select.EPOLLOUT if self._http else select.EPOLLIN)  # in SMTP the server sends first
             for descriptor, mask in poll.poll(max(0.0, due - time.monotonic())):
                 self._on_event(poll, waiting, descriptor, mask)
             for descriptor in [number for number, (_, begun) in waiting.items() if begun + _PROBE_TIMEOUT_S < now]:
                 self._end(poll, waiting, descriptor, failed=True)
-        for descriptor in list(waiting):  # they had no time to answer, and count as neither
+        for descriptor in list(waiting):  # still pending: neither answered nor failed
             self._end(poll, waiting, descriptor, failed=False)
         poll.close()
 

@@ -1,10 +1,10 @@
-"""Runs a topology on a stage. Servers and directors are processes, and nothing of them is left at the end:
+"""Runs a topology on a lab backend. Servers and directors are processes, which are all removed on exit:
 
     with Cluster(plan(files), choose_stage("auto")) as cluster:
         cluster.start_servers()
         cluster.start_director(cluster.topology.directors[0])
 
-The file of a director is adapted to the stage, and its daemon is the real one.
+Each director runs the real daemon, with its configuration file adapted to the backend.
 """
 
 from __future__ import annotations
@@ -42,22 +42,22 @@ from relevo.planes import registry
 from relevo.planes.ebpf.pins import remove_pins
 
 START_S = 120.0
-"""Seconds that a server or a daemon may take to start; on an emulated machine that others slow down, it was half a minute."""
+"""Start timeout of a server or daemon. On a loaded, emulated host a start has taken 30 s."""
 ANSWER_S = 10.0
-"""Seconds for an answer of a daemon, whose machine may be slow."""
+"""Timeout for a daemon's reply on its control socket; the host may be slow."""
 
 
 class Cluster(Processes):
-    """The running lab. Use it as a context manager: leaving it ends every process and removes every file.
+    """The running lab. Use it as a context manager: on exit it terminates every process and removes every file.
 
-    Checks run ``speed_up`` times as often as the files say; with ``web``, directors have dashboards.
+    Health checks run ``speed_up`` times as often as configured. With ``web``, the directors serve their dashboards.
     """
 
     def __init__(self, topology: Topology, stage: Stage, *, speed_up: float = 1.0, web: bool = False) -> None:
         super().__init__(stage)
         self.web = web
         self.speed_up = speed_up
-        self.topology = stage.build(topology)  # first: it may refuse, and would leave the folders behind
+        self.topology = stage.build(topology)  # first: a failure must not leave the directories behind
         self.folder = Path(tempfile.mkdtemp(prefix="relevo-lab-"))
         self.shared = Path(tempfile.mkdtemp(prefix="relevo-lab-shared-"))
         self.shared.chmod(0o755)  # scripts and BIRD run as other users
@@ -67,13 +67,13 @@ class Cluster(Processes):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None) -> None:
-        if os.getpid() == self._owner:  # and not a forked child that an exception takes out of the context
+        if os.getpid() == self._owner:  # skip the clean-up if an exception unwinds a forked child
             self.close()
 
     def close(self) -> None:
-        """Kill every process; remove the machines and the files."""
+        """Kill every process, and remove the hosts and the files."""
         self.end_all()
-        for director in self.topology.directors:  # an eBPF data plane outlives its daemon
+        for director in self.topology.directors:  # an eBPF data plane stays loaded after its daemon exits
             remove_pins(registry.pin_folder(self.run_dir(director)))
         self.stage.close()
         shutil.rmtree(self.folder, ignore_errors=True)
@@ -100,7 +100,7 @@ class Cluster(Processes):
 
     def _listening_address(self, host: Host, service: Service) -> str:
         if host.virtual:
-            return "0.0.0.0"  # noqa: S104 - its namespace has only its own addresses, the virtual ones among them
+            return "0.0.0.0"  # noqa: S104 - the namespace has only this host's addresses, including the VIPs
         return LOCALHOST if service.kind == "inbox" and self.stage.name != "loopback" else host.address
 
     def stop_service(self, host: Host, service: Service) -> None:
@@ -108,7 +108,7 @@ class Cluster(Processes):
         self.end(_key(host, service), signal.SIGKILL)
 
     def inbox(self, director: Host) -> list[dict[str, Any]]:
-        """Return the mails that ``director`` has sent."""
+        """Return the emails that ``director`` has sent."""
         return servers.inbox_records(self._folder(director, director.inbox)) if director.inbox else []
 
     def _folder(self, host: Host, service: Service) -> Path:
@@ -118,24 +118,24 @@ class Cluster(Processes):
         until = time.monotonic() + START_S
         while True:
             with self.stage.inside(host):
-                probe = socket.socket()  # it belongs to the namespace in which it was made
+                probe = socket.socket()  # a socket stays in the namespace in which it was created
             with probe:
                 probe.settimeout(1.0)
                 if probe.connect_ex((address, service.port)) == 0:
                     return
             if time.monotonic() > until or not self.running(_key(host, service)):
-                raise LabError(f"the {service.kind} server of {host.name} does not answer on port {service.port}")
+                raise LabError(f"the {service.kind} server on {host.name} does not accept connections on port {service.port}")
             time.sleep(0.02)
 
     # -- directors ---------------------------------------------------------------------------------------------
 
     def start_director(self, director: Host) -> None:
-        """Start the daemon of a director with its file, adapted to the stage."""
+        """Start a director's daemon with its configuration file, adapted to the backend."""
         file, log = self._adapted_file(director), self.log_file(director)
         run_dir, state_dir = self.run_dir(director), self.folder / f"{director.name}-state"
 
         def become_daemon() -> NoReturn:
-            libc.die_with_parent(signal.SIGTERM)  # it has workers to end, and a data plane to take out of service
+            libc.die_with_parent(signal.SIGTERM)  # not SIGKILL: the daemon must stop its workers and its data plane
             log_to(log)
             options = ["-f", file, "--run-dir", str(run_dir), "--state-dir", str(state_dir), "--log-console"]
             if director.config_id is not None:
@@ -146,9 +146,9 @@ class Cluster(Processes):
         self._wait_for_daemon(director)
 
     def _adapted_file(self, director: Host) -> str:
-        """Return the path of a director's file, or of a copy with what has to be different here.
+        """Return the path of a director's file, or of an adapted copy if changes are needed.
 
-        It also starts the director's BIRD, and creates the files by which the lab has scripts succeed or fail.
+        This also starts the director's BIRD, and creates the files that control whether its scripts succeed.
         """
         changes = self.stage.changes(self.topology, director)
         if self.speed_up != 1.0:
@@ -170,7 +170,7 @@ class Cluster(Processes):
         until = time.monotonic() + START_S
         while time.monotonic() < until:
             with contextlib.suppress(ControlError, msgspec.MsgspecError):
-                self.snapshot(director)  # its balancer answers once the plane is loaded
+                self.snapshot(director)  # the balancer process replies once the data plane is loaded
                 return
             if not self.running(director.name):
                 break
@@ -178,14 +178,14 @@ class Cluster(Processes):
         raise LabError(f"{director.name} did not start:\n{self.log_text(director)[-2000:]}")
 
     def stop_director(self, director: Host) -> None:
-        """Stop a daemon gracefully (SIGTERM) and wait for its end."""
+        """Stop a daemon gracefully (SIGTERM) and wait until it exits."""
         self.end(director.name, signal.SIGTERM)
 
     def crash_director(self, director: Host) -> None:
-        """Crash the machine of a director: freeze its daemon, cut the link, kill its processes.
+        """Simulate the crash of a director's host: freeze its daemon, disconnect its link and kill its processes.
 
-        The freeze comes first, because a director that sees its link go down mails that it is in FAULT. The inbox stays, for
-        the mails that have arrived.
+        The daemon is frozen first, because it would otherwise detect the link failure and send an email about the FAULT state.
+        The inbox keeps running, with the emails that it has received.
         """
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._processes[director.name], signal.SIGSTOP)
@@ -198,7 +198,7 @@ class Cluster(Processes):
                 self.stop_service(director, service)
 
     def revive_director(self, director: Host) -> None:
-        """Connect a crashed machine again, and start its servers and its daemon."""
+        """Reconnect a crashed host, and start its servers and its daemon."""
         self.stage.set_link(director, connected=True)
         for service in director.services:
             if not self.running(_key(director, service)):
@@ -206,7 +206,7 @@ class Cluster(Processes):
         self.start_director(director)
 
     def set_script(self, director: Host, name: str, *, passes: bool) -> None:
-        """Have a ``vrrp_script`` of a director succeed or fail from now on."""
+        """Make a director's ``vrrp_script`` succeed or fail from now on."""
         file = self._shared_folder(director) / switch_name(name)
         if passes:
             file.touch()
@@ -214,7 +214,7 @@ class Cluster(Processes):
             file.unlink(missing_ok=True)
 
     def snapshot(self, director: Host) -> Snapshot:
-        """Return a director's snapshot; ``ControlError`` when it does not answer."""
+        """Return a director's snapshot; raise ``ControlError`` if it does not reply."""
         return ask(self.run_dir(director), schema.Status(), ANSWER_S)
 
     def worker_pid(self, director: Host, role: str) -> int:
@@ -222,14 +222,14 @@ class Cluster(Processes):
         return next(worker.pid for worker in self.snapshot(director).workers if worker.role == role)
 
     def run_dir(self, director: Host) -> Path:
-        """Folder of a director's sockets."""
+        """Return a director's run directory, which contains its sockets."""
         return self.folder / f"{director.name}-run"
 
     def log_file(self, director: Host) -> Path:
         return self.folder / f"{director.name}.log"
 
     def log_text(self, director: Host) -> str:
-        """Return what a director has logged so far."""
+        """Return a director's log so far."""
         try:
             return self.log_file(director).read_text(encoding="utf-8", errors="replace")
         except FileNotFoundError:
@@ -249,11 +249,11 @@ class Cluster(Processes):
         self.run_router(router)
 
     def run_router(self, router: Host) -> None:
-        """Start what speaks BGP on the router."""
+        """Start the BGP daemon on the router."""
         self._run_bird(router, of_router(self.topology))
 
     def start_routing(self, director: Host) -> dict[str, str]:
-        """Start BIRD on a director, if it does not run; return what the ``bgp`` block says to reach it."""
+        """Start BIRD on a director unless it is running; return the ``bgp`` keywords that connect Relevo to it."""
         file = self._shared_folder(director) / "routes" / "relevo.conf"
         if not self.running(f"{director.name}-bird"):
             self._run_bird(director, of_director(self.topology, director, file))
@@ -266,54 +266,54 @@ class Cluster(Processes):
         self.run_in(host, f"{host.name}-bird", argv, self.folder / f"{host.name}-bird.log")
 
     def control(self, host: Host) -> Path:
-        """Return the control socket of the BIRD on a machine."""
+        """Return the path of BIRD's control socket on a host."""
         return self._shared_folder(host) / "bird.ctl"
 
     def next_hops(self, prefix: str) -> list[Host]:
-        """Return the directors over which the router spreads connections to a prefix."""
+        """Return the directors that are the router's next hops for a prefix."""
         assert self.topology.router is not None
         with self.stage.inside(self.topology.router), netlink() as ip:
             listed = ip.get_routes(family=socket.AF_INET6 if ":" in prefix else socket.AF_INET)
             routes = [route for route in listed if f"{route.get_attr('RTA_DST')}/{route['dst_len']}" == prefix]
         gateways = set()
         for route in routes:
-            gateways |= {route.get_attr("RTA_GATEWAY")}  # of a route with one way; with several, each has its own
+            gateways |= {route.get_attr("RTA_GATEWAY")}  # a multipath route has one gateway per next hop instead
             gateways |= {dict(hop["attrs"])["RTA_GATEWAY"] for hop in route.get_attr("RTA_MULTIPATH") or ()}
         return [director for director in self.topology.directors if director.address in gateways]
 
 
 def _key(host: Host, service: Service) -> str:
-    return f"{host.name}:{service.port}" + ("/udp" if service.kind == "udp" else "")  # a name server has both at one port
+    return f"{host.name}:{service.port}" + ("/udp" if service.kind == "udp" else "")  # DNS uses TCP and UDP on one port
 
 
-# BIRD's configurations for a cluster whose directors announce their addresses (``bgp``). ``cluster`` starts the daemons.
+# BIRD configurations for a cluster whose directors announce their VIPs with ``bgp``.
 #
 #     client ── router ══ BGP, BFD ══ director-1, director-2, …
 #
-# The router spreads connections over the directors that it hears of (ECMP), and notices within a tenth of a second when one is
-# silent. The BIRD of a director passes on the routes that Relevo writes into a file.
+# The router balances connections across the directors with ECMP, and detects a failed one within 0.1 s with BFD.
+# The BIRD on each director exports the routes that Relevo writes to a file.
 
 
 OWN_AS, ROUTER_AS = 64500, 64501
 ROUTER_SYSCTLS: Final = {
     "ip_forward": 1,
-    "fib_multipath_hash_policy": 1,  # ports count too when connections are spread
-    "conf/all/send_redirects": 0,  # a redirect would bind a client to one director; either of these two would allow it
+    "fib_multipath_hash_policy": 1,  # include the ports in the ECMP hash
+    "conf/all/send_redirects": 0,  # a redirect would pin a client to one director; both settings must be off
     "conf/eth0/send_redirects": 0,
 }
 HIGH_PRIORITY: Final = ("/usr/bin/env", "nice", "-n", "-20")
-"""Stands before the command of a routing daemon: on a busy machine, BFD would take one that waits for the processor for dead."""
+"""Command prefix for a routing daemon. On a busy host, BFD would declare a daemon down that is waiting for the CPU."""
 EXPORT_FILTER: Final = 'if proto = "relevo4" then { if defined(bgp_med) then bgp_med = bgp_med; accept; } reject;'
-"""Lets Relevo's routes out, and no others. BIRD sends the MED of a route only if the filter assigns it."""
+"""Exports only Relevo's routes. BIRD sends the MED of a route only if the filter assigns it."""
 _BFD: Final = 'protocol bfd { interface "*" { min rx interval 20 ms; min tx interval 20 ms; multiplier 5; }; }'
 _QUICK_SESSION: Final = "connect retry time 1; connect delay time 1; error wait time 1, 2; graceful restart off; bfd on;"
 
 
 def bird() -> str:
-    """Return the path of BIRD; ``LabError`` without one."""
+    """Return the path of BIRD; raise ``LabError`` if it is not installed."""
     path = shutil.which("bird", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
     if path is None:
-        raise LabError("this cluster announces routes: the lab needs BIRD", hint="apt-get install bird2")
+        raise LabError("cannot run a cluster with BGP announcements: BIRD is not installed", hint="apt-get install bird2")
     return path
 
 
@@ -335,9 +335,9 @@ def of_router(topology: Topology) -> str:
 
 
 def of_director(topology: Topology, director: Host, file: Path) -> str:
-    """Return BIRD's configuration for a director; ``file`` has the routes that Relevo writes."""
+    """Return BIRD's configuration for a director; ``file`` contains the routes that Relevo writes."""
     assert topology.router is not None
-    # BIRD starts before Relevo writes the file. It refuses to include a missing one, but accepts a pattern that matches nothing.
+    # BIRD starts before Relevo writes the file. It rejects a missing include file, but accepts a pattern without matches.
     pattern = f"{str(file.parent)[:-1]}?/{file.name}"
     return f"""
         router id {director.address};
@@ -351,5 +351,5 @@ def of_director(topology: Topology, director: Host, file: Path) -> str:
 
 
 def name_of(director: Host) -> str:
-    """Return the name of a director's session on the router: names in BIRD have no hyphen."""
+    """Return the name of a director's session on the router. BIRD does not allow hyphens in names."""
     return director.name.replace("-", "_")

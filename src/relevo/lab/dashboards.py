@@ -1,4 +1,4 @@
-"""The dashboards of a cluster's directors, from this machine: the directors may be in namespaces, which no browser can reach."""
+"""Makes the directors' dashboards reachable from the local host, as a browser cannot connect into their namespaces."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from relevo.model.web import DEFAULT_PORT
 
 READ_SIZE: Final = 1 << 16
 START_S: Final = 10.0
-"""Seconds for which a browser waits for a director that is starting."""
+"""Seconds for which a browser's connection waits for a director that is still starting."""
 
 
 def block(stage: Stage, director: Host) -> str:
-    """Return the ``web`` block for a director: it listens where only its own machine can ask."""
+    """Return the ``web`` block for a director. It listens on an address that only the director's own host can reach."""
     return f"\nweb {{\n    listen {_address(stage, director)}\n}}\n"
 
 
@@ -28,7 +28,7 @@ def _address(stage: Stage, director: Host) -> str:
 
 
 class Dashboards:
-    """Relays connections from ports of this machine to the directors; ``addresses`` are what a browser opens, by director."""
+    """Relays connections from local ports to the directors. ``addresses`` maps each director's name to its dashboard URL."""
 
     def __init__(self, stage: Stage, directors: list[Host]) -> None:
         self._stage = stage
@@ -42,7 +42,7 @@ class Dashboards:
 
     @staticmethod
     def _listen() -> socket.socket:
-        """Listen at the first free port from the usual one on."""
+        """Listen on the first free port, starting at the default port."""
         for port in range(DEFAULT_PORT, DEFAULT_PORT + 100):
             try:
                 return socket.create_server((LOCALHOST, port))
@@ -65,10 +65,10 @@ class Dashboards:
             writer.close()
 
     async def _connect(self, director: Host) -> socket.socket:
-        """Connect to a director's dashboard, which may still be starting; ``OSError`` if it does not come."""
+        """Connect to a director's dashboard, which may still be starting; raise ``OSError`` on timeout."""
         ends = time.monotonic() + START_S
         while True:
-            with self._stage.inside(director):  # the socket stays there, and this thread comes back
+            with self._stage.inside(director):  # the socket stays in the namespace after this thread leaves it
                 sock = socket.socket()
             sock.setblocking(False)
             try:

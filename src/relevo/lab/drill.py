@@ -1,10 +1,10 @@
-"""The drill: an administrator's checks of a cluster, each with what was measured.
+"""The drill: an acceptance test of a cluster, with a measurement for each step.
 
     for outcome in Drill(cluster, report).run():
-        print(outcome.name, outcome.measured)        "web: a server stops", "web-4 removed after 3.1 s; 2 of 190 requests failed"
+        print(outcome.name, outcome.measured)    # "web: stop one real server", "web-4 removed after 3.1 s; …"
 
-This module has the order of the steps; the steps themselves are in ``relevo.lab.steps``. They take every expectation from the
-configuration files, so that the drill works on any cluster that the lab can build.
+This module defines the order of the steps, which are implemented in ``relevo.lab.steps``. They derive every expectation from
+the configuration files, so the drill works on any cluster that the lab can build.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from relevo.lab.steps.verify_mail_and_logs import RecordSteps
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What a step found; ``measured`` is a line, ``detail`` may have several."""
+    """The result of a step. ``measured`` is one line; ``detail`` may have several."""
 
     name: str
     passed: bool
@@ -36,7 +36,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 class Drill:
-    """Runs the steps on a cluster that is not started yet. ``report`` receives a line of progress now and then."""
+    """Runs the steps on a cluster that has not been started yet. ``report`` is called with progress messages."""
 
     def __init__(self, cluster: Cluster, report: Callable[[str], None]) -> None:
         self.cluster = cluster
@@ -55,14 +55,14 @@ class Drill:
             *self.spread.first_steps(),
             *self.balance.steps(),
             *self.outages.steps(),
-            *self.balance.expiry_steps(),  # the outages take up most of the persistence timeout
+            *self.balance.expiry_steps(),  # most of the persistence timeout passes during the server failures
             *self.failover.steps(),
             *self.spread.steps(),
             *self.records.steps(),
         ]
 
     def run(self) -> Iterator[Outcome]:
-        """Run every step, and yield its outcome. The drill goes on after a failed step."""
+        """Run every step and yield its result. The drill continues after a failed step."""
         for step in self.steps():
             self.context.report(step.name)
             begun = time.monotonic()

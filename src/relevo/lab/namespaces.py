@@ -1,4 +1,4 @@
-"""Network namespaces without names. They are descriptors of their process, so that a crash leaves none behind."""
+"""Anonymous network namespaces. Only file descriptors of this process refer to them, so a crash leaves none behind."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from relevo.errors import LabError
 from relevo.host import libc
 
 CARRIER_S: Final = 10.0
-"""How long a link may take to get its carrier: the kernel handles link events once a second, in one queue for all namespaces."""
+"""Timeout for a link's carrier. The kernel processes link events once a second, in one queue for all namespaces."""
 
 
 class NetworkNamespaces:
-    """Namespaces by name. Only this object knows the names; for the system, they are descriptors of this process."""
+    """Namespaces by name. The names exist only in this object; the kernel sees file descriptors of this process."""
 
     def __init__(self) -> None:
         self._descriptors: dict[str, int] = {}
         self._home = _own_namespace()
 
     def make(self, name: str) -> None:
-        """Make a network namespace."""
+        """Create a network namespace."""
         try:
             libc.unshare(libc.CLONE_NEWNET)
         except OSError as error:
-            raise LabError(f"cannot make a network namespace: {error}") from error
-        self._descriptors[name] = _own_namespace()  # the only way to make one is to enter it
+            raise LabError(f"cannot create a network namespace: {error}") from error
+        self._descriptors[name] = _own_namespace()  # unshare(2) has moved this thread into the new namespace
         libc.setns(self._home, libc.CLONE_NEWNET)
 
     def descriptor(self, name: str) -> int:
@@ -39,9 +39,9 @@ class NetworkNamespaces:
 
     @contextlib.contextmanager
     def inside(self, name: str) -> Iterator[None]:
-        """Put this thread into a namespace while the context lasts. Sockets and processes that it makes there stay there.
+        """Move this thread into a namespace for the duration of the context. Sockets and processes created there stay there.
 
-        Contexts do not nest: each leads back to the namespace that this object was made in.
+        Contexts do not nest: each returns to the namespace in which this object was created.
         """
         libc.setns(self._descriptors[name], libc.CLONE_NEWNET)
         try:
@@ -50,7 +50,7 @@ class NetworkNamespaces:
             libc.setns(self._home, libc.CLONE_NEWNET)
 
     def close(self) -> None:
-        """Give up the namespaces; each goes with the last process in it."""
+        """Release the namespaces. The kernel deletes each one when its last process exits."""
         for descriptor in (*self._descriptors.values(), self._home):
             os.close(descriptor)
         self._descriptors.clear()
@@ -79,33 +79,33 @@ def bring_up(ip: Any, name: str) -> None:
 
 
 def await_carrier(ip: Any, name: str) -> None:
-    """Wait until an interface that is up has its carrier: until then the kernel silently drops what it should send."""
+    """Wait until an interface that is up has a carrier. Until then the kernel silently drops outgoing packets."""
     index = index_of(ip, name)
     deadline = time.monotonic() + CARRIER_S
     while str(ip.get_links(index)[0].get_attr("IFLA_OPERSTATE")) != "UP":
         if time.monotonic() > deadline:
-            raise LabError(f"{name} has no carrier after {CARRIER_S:.0f} s: is the other end of its cable up?")
+            raise LabError(f"interface {name} has no carrier after {CARRIER_S:.0f} s: its veth peer may be down")
         time.sleep(0.02)
 
 
 def become_root_of_a_user_namespace() -> None:
-    """Enter a user namespace as its root; ``OSError`` where that is not allowed. It cannot be undone.
+    """Enter a new user namespace as its root; raise ``OSError`` if that is not allowed. This cannot be undone.
 
-    The process also enters a new network namespace: it may leave the machine's, but could not return to it.
+    The process also enters a new network namespace, because it would not be permitted to return to the host's after leaving it.
     """
-    uid, gid = os.geteuid(), os.getegid()  # before: in the new namespace they are those of nobody
+    uid, gid = os.geteuid(), os.getegid()  # read first: in the new namespace they are unmapped
     libc.unshare(libc.CLONE_NEWUSER | libc.CLONE_NEWNET)
-    Path("/proc/self/setgroups").write_text("deny", encoding="ascii")  # else the kernel takes no gid_map (user_namespaces(7))
+    Path("/proc/self/setgroups").write_text("deny", encoding="ascii")  # required before writing gid_map (user_namespaces(7))
     Path("/proc/self/uid_map").write_text(f"0 {uid} 1", encoding="ascii")
     Path("/proc/self/gid_map").write_text(f"0 {gid} 1", encoding="ascii")
 
 
 @cache
 def own_bpf_file_system() -> None:
-    """Give this process and its children a private BPF file system, which ends with them; a second call changes nothing.
+    """Mount a private BPF file system for this process and its children. A second call has no effect.
 
-    An eBPF data plane is pinned so that it outlives its daemon; those of the lab must not outlive the lab, however it ends.
-    Where the mount is not allowed, the eBPF plane is not either.
+    An eBPF data plane is pinned so that it stays loaded after its daemon exits. The lab's data planes must be removed with the
+    lab, even after a crash. If the mount is not allowed, the eBPF data plane is not allowed either.
     """
     with contextlib.suppress(OSError):
         libc.unshare(libc.CLONE_NEWNS)
@@ -114,7 +114,7 @@ def own_bpf_file_system() -> None:
 
 
 def unavailable_reason() -> str:
-    """Return why network namespaces cannot be made here; empty when they can. A child tries: a user namespace is for good."""
+    """Return why network namespaces are unavailable, or an empty string. A child tests it: a user namespace cannot be left."""
     reader, writer = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -125,10 +125,10 @@ def unavailable_reason() -> str:
             with netlink() as ip:
                 ip.link("add", ifname="t0", kind="veth", peer={"ifname": "t1"})
                 ip.link("add", ifname="br0", kind="bridge")
-        except BaseException as error:  # whatever it is, the child must not return into the parent's code
+        except BaseException as error:  # the child must never return into the parent's code
             os.write(writer, str(error).encode()[:200] or b"refused")
-        os._exit(0)  # its namespace goes with it, and the links in there
-    os.close(writer)  # else there would be no end to read to
+        os._exit(0)  # this also deletes the namespace and its links
+    os.close(writer)  # otherwise the read would never reach EOF
     answer = b""
     while data := os.read(reader, 200):
         answer += data

@@ -1,4 +1,4 @@
-"""The processes of the lab: forked from this one, each on its machine, and known by a key. None of them outlives the lab."""
+"""The lab's processes. Each is forked from this one, runs on a lab host, is identified by a key, and exits with the lab."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from relevo.lab.backends import Stage
 from relevo.lab.topology import Host
 
 END_S: Final = 8.0
-"""Seconds that a process may take to end after a signal, before it is killed."""
+"""Seconds that a process may take to exit after a signal, before it is killed."""
 
 
 class Processes:
-    """Starts and ends processes on the machines of ``stage``. Each leads a session, by which its children are ended too."""
+    """Starts and stops processes on the hosts of ``stage``. Each is a session leader, so its children can be killed with it."""
 
     def __init__(self, stage: Stage) -> None:
         self.stage = stage
         self._processes: dict[str, int] = {}
 
     def run_in(self, host: Host, key: str, argv: list[str], log: Path) -> None:
-        """Start any program on a machine; it dies with the lab. Its output goes to ``log``."""
+        """Start a program on a host, with its output in ``log``. It is killed when the lab exits."""
 
         def become_program() -> NoReturn:
             libc.die_with_parent()
@@ -37,11 +37,13 @@ class Processes:
         self._start(key, host, become_program)
 
     def end(self, key: str, number: int = signal.SIGTERM) -> None:
-        """Signal a process and wait for its end. KILL goes to its whole group, and follows any other after ``END_S``."""
+        """Signal a process and wait until it exits. SIGKILL goes to its whole group, and follows any other signal after
+        ``END_S``.
+        """
         pid = self._processes.pop(key, None)
         if pid is None:
             return
-        with contextlib.suppress(ProcessLookupError, ChildProcessError):  # it has ended already
+        with contextlib.suppress(ProcessLookupError, ChildProcessError):  # it has already exited
             if number != signal.SIGKILL:
                 os.kill(pid, number)
                 if _ends_in_time(pid):
@@ -59,15 +61,15 @@ class Processes:
         self._processes.clear()
 
     def pid(self, key: str) -> int | None:
-        """Process id of a process of the lab, which leads its group; ``None`` if it does not run."""
+        """Return the PID of a lab process, which is also its process group ID; ``None`` if it is not running."""
         return self._processes[key] if self.running(key) else None
 
     def all_running(self) -> set[str]:
-        """Return the keys of all processes of the lab that run."""
+        """Return the keys of all running processes."""
         return set(filter(self.running, tuple(self._processes)))
 
     def running(self, key: str) -> bool:
-        """Whether a process of the lab still runs."""
+        """Whether a process is still running."""
         pid = self._processes.get(key)
         if pid is None:
             return False
@@ -78,7 +80,7 @@ class Processes:
 
     def _start(self, key: str, host: Host, work: Callable[[], NoReturn]) -> None:
         if self.running(key):
-            raise LabError(f"{key} runs already, and the lab would forget it")
+            raise LabError(f"cannot start {key}: it is already running")
         parent = os.getpid()
         with self.stage.inside(host):
             pid = os.fork()
@@ -88,14 +90,14 @@ class Processes:
 
 
 def log_to(file: Path) -> None:
-    """Append what this process prints to a file."""
+    """Append this process's stdout and stderr to a file."""
     output = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     os.dup2(output, 1)
     os.dup2(output, 2)
 
 
 def _ends_in_time(pid: int) -> bool:
-    """Wait for a child by polling: waitpid(2) has no time limit of its own."""
+    """Poll until a child exits or the time is up, as waitpid(2) has no timeout."""
     deadline = time.monotonic() + END_S
     while os.waitpid(pid, os.WNOHANG) == (0, 0):
         if time.monotonic() > deadline:
@@ -105,17 +107,17 @@ def _ends_in_time(pid: int) -> bool:
 
 
 def _kill_session(pid: int) -> None:
-    """Kill a process and all of its session, which one that has just been forked does not have yet."""
+    """Kill a process group, and the process itself in case it has not called setsid(2) yet."""
     for kill in (os.killpg, os.kill):
         with contextlib.suppress(ProcessLookupError):
             kill(pid, signal.SIGKILL)
 
 
 def _become(key: str, parent: int, work: Callable[[], NoReturn]) -> NoReturn:
-    """Run ``work`` in a forked child, in a session of its own."""
+    """Run ``work`` in a forked child, in a new session."""
     try:
         os.setsid()
-        if os.getppid() == parent:  # else the lab has ended already, and its death would give no signal any more
+        if os.getppid() == parent:  # otherwise the lab has already exited, and no parent-death signal would arrive
             work()
     except BaseException as error:
         os.write(2, f"{key}: {error}\n".encode())

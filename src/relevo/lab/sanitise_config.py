@@ -1,7 +1,8 @@
-"""Takes out of a configuration whatever would reach beyond the lab, whose failures are rehearsals and must alarm nobody.
+"""Removes everything from a configuration that has effects outside the lab, so that test failures raise no real alarms.
 
-A network namespace holds packets, but no script: that one can restart a service of this machine, or hand a mail to its
-``sendmail``. So the lab runs no program that a file names, on any stage. ``rewrite`` moves what stays to the lab's own machines.
+A network namespace confines packets but not scripts: a script could restart a service on the local host, or pass an email to
+its ``sendmail``. The lab therefore never runs a program named in a file, on any backend. ``adapt_config`` then points the
+remaining settings at the lab's own hosts.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ _NOTIFY: Final = "notify notify_master notify_backup notify_fault notify_stop"
 OUTWARD: Final = {
     "": "web net_namespace",
     "global_defs": (
-        "webhook smtp_security smtp_user smtp_password startup_script shutdown_script fence_script witness without_proof "
+        "webhook smtp_security smtp_user smtp_password startup_script shutdown_script fence_script "
+        "witness no_quorum_policy without_proof "
         "notify_fifo notify_fifo_script vrrp_notify_fifo vrrp_notify_fifo_script lvs_notify_fifo lvs_notify_fifo_script "
         "reload_time_file reload_file state_dump_file stats_dump_file json_dump_file"
     ),
@@ -33,24 +35,24 @@ OUTWARD: Final = {
     "real_server": "notify_up notify_down",
     "bgp": "notify",
 }
-"""By block, the keywords that tell or ask others, run programs, or write files that a real daemon on this machine may have."""
+"""Keywords, by block, that contact other systems, run programs, or write files that a real daemon on this host may use."""
 OF_THE_NETWORK: Final = {
     "": "static_ipaddress static_routes static_rules",
     "global_defs": "lvs_flush lvs_flush_on_stop lvs_flush_onstop lvs_timeouts lvs_sysctls vrrp_strict directors",
     "vrrp_instance": "virtual_routes virtual_rules use_vmac use_vmac_addr use_ipvlan vrf no_accept strict_mode",
 }
-"""The same for those that change routes, interfaces, the firewall or IPVS, or name own addresses: they need a namespace."""
+"""Keywords, by block, that need a namespace: they change routes, interfaces, the firewall or IPVS, or name local addresses."""
 
 
 class Sealed(msgspec.Struct, frozen=True):
-    """The text that the lab runs, and the keywords that it lacks."""
+    """The configuration text that the lab runs, and the keywords that were removed from it."""
 
     text: str
     left_out: frozenset[str]
 
 
 def seal(text: str, *, own_network: bool) -> Sealed:
-    """Seal a text without includes. ``own_network`` says whether its director has a network namespace."""
+    """Sanitise a text that has no includes. ``own_network`` is true if the director has its own network namespace."""
     tree = parse(text, "", lambda pattern, including: [], Findings())
     sealer = _Sealer(Edits(tree.sources[""]), own_network)
     for statement in tree.statements:
@@ -72,7 +74,7 @@ class _Sealer:
         elif (block, statement.keyword) == ("real_server", "MISC_CHECK"):
             self._stand_in(statement, tcp=tcp)
         else:
-            if not self._own_network and statement.keyword != "smtp_server":  # that one becomes an inbox, wherever it is
+            if not self._own_network and statement.keyword != "smtp_server":  # smtp_server is always redirected to an inbox
                 _refuse_ipv6(statement)
             tcp = tcp or any(
                 inner.keyword == "protocol" and "TCP" in map(str.upper, inner.args) for inner in statement.block or ()
@@ -81,12 +83,12 @@ class _Sealer:
                 self.visit(inner, statement.keyword, tcp=tcp)
 
     def _reaches_out(self, statement: Statement, block: str) -> bool:
-        if (block, statement.keyword) == ("", "bgp"):  # only announcements get a router, and a BIRD in place of this machine's
+        if (block, statement.keyword) == ("", "bgp"):  # the lab provides a router and its own BIRD only for announcements
             return not any(inner.keyword in ("announce", "group") for inner in statement.block or ())
         return any(statement.keyword in table.get(block, "").split() for table in self._tables)
 
     def _stand_in(self, check: Statement, *, tcp: bool) -> None:
-        """Ask the lab's server in place of the script, at the same pace: the drill needs a check that notices when it stops."""
+        """Replace a script check by a TCP or UDP check with the same timing, as the drill needs a check that detects failures."""
         self.left_out.add("misc_path")
         self.edits.word(check, 0, "TCP_CHECK" if tcp else "UDP_CHECK")
         for inner in check.block or ():
@@ -95,11 +97,12 @@ class _Sealer:
 
 
 def _refuse_ipv6(statement: Statement) -> None:
-    """Refuse an address that the loopback stage has no stand-in for: packets would go to the real machine."""
+    """Reject an IPv6 address: the loopback backend cannot remap it, so packets would reach the real host."""
     for word in (statement.keyword, *statement.args):
         try:
             address = IPv6Address(word.partition("/")[0])
         except ValueError:
             continue
         if not (address.is_loopback or address.is_unspecified or address.is_multicast):
-            raise LabError(f"the loopback stage has only IPv4, and would reach the real {address}", hint="take that line out")
+            message = f"cannot use {address} on the loopback backend: only IPv4 is remapped, so packets would reach the real host"
+            raise LabError(message, hint="remove the line with this address")

@@ -1,6 +1,6 @@
-"""What runs on the lab's machines: web servers that answer with their name, mail servers, UDP echo. Each is its own process.
+"""The lab's servers, one process each: web servers that respond with their host name, mail servers, and UDP echo servers.
 
-The web server is nginx where it is installed, else a small one of ours.
+The web server is nginx if it is installed, otherwise a small built-in one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import h11
 
 from relevo.host import libc
 
-# One process, in the foreground: it is the one that the lab has forked, and ends when the lab ends that.
+# nginx runs as a single foreground process, so the lab can stop it by the PID that it forked.
 _NGINX = """
 {user} daemon off; master_process off; worker_processes 1; pid {folder}/nginx.pid; error_log {folder}/error.log crit;
 events {{ worker_connections 4096; }}
@@ -39,9 +39,9 @@ def nginx() -> str | None:
 
 
 def serve(kind: str, name: str, address: str, port: int, folder: Path) -> NoReturn:
-    """Run the server in a forked child inside its machine; never returns. ``folder`` is for its files alone."""
+    """Run a server in a forked child on its host; never return. ``folder`` is the server's private directory."""
     libc.die_with_parent()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C goes to the whole process group, and is for the lab to act on
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C goes to the whole process group, but only the lab handles it
     binary = nginx() if kind == "http" else None
     if binary is not None:
         file = folder / "nginx.conf"
@@ -50,7 +50,7 @@ def serve(kind: str, name: str, address: str, port: int, folder: Path) -> NoRetu
         os.execv(binary, [binary, "-e", str(folder / "error.log"), "-c", str(file)])
     work = {"http": _web, "smtp": _mail, "inbox": _mail, "udp": _echo}[kind]
     asyncio.run(work(name, address, port, folder))
-    os._exit(0)  # not ``sys.exit``: a forked child must run none of the lab's clean-up
+    os._exit(0)  # not ``sys.exit``: a forked child must not run the lab's clean-up
 
 
 def _listener(address: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
@@ -75,7 +75,7 @@ async def _web(name: str, address: str, port: int, folder: Path) -> None:
                     parts = (h11.Response(status_code=200, headers=headers), h11.Data(data=body), h11.EndOfMessage())
                     writer.write(b"".join(connection.send(part) or b"" for part in parts))
                     await writer.drain()
-                    if connection.our_state is h11.MUST_CLOSE:  # the client has asked for it
+                    if connection.our_state is h11.MUST_CLOSE:  # the client sent "Connection: close"
                         return
                     connection.start_next_cycle()
                 elif isinstance(event, h11.ConnectionClosed):
@@ -90,7 +90,7 @@ async def _web(name: str, address: str, port: int, folder: Path) -> None:
 
 
 class _Inbox:
-    """Writes each received mail as a line of JSON."""
+    """Writes each received email as a line of JSON."""
 
     def __init__(self, file: Path, name: str) -> None:
         self._file = file
@@ -128,7 +128,7 @@ async def _echo(name: str, address: str, port: int, folder: Path) -> None:
 
 
 def inbox_records(folder: Path) -> list[dict[str, Any]]:
-    """Return the mails that the server with this ``folder`` received."""
+    """Return the emails received by the server that uses ``folder``."""
     try:
         with open(folder / "inbox.jsonl", encoding="utf-8") as file:
             return [json.loads(line) for line in file]

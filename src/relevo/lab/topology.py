@@ -1,11 +1,11 @@
-"""Derives the lab's machines from configuration files. ``plan`` is the entry point; nothing here builds or starts anything.
+"""Derives the lab's hosts from configuration files. ``plan`` is the entry point; this module creates and starts nothing.
 
-All machines are on one IPv4 LAN:
+All hosts are on one IPv4 LAN:
 
-    director-1, director-2     one for each file; a real server may be one of them, and each has an inbox
-    web-4, mail-6, sorry-2     named after what they serve, and the end of their addresses
-    client                     with a whole network of addresses
-    router                     between the client and directors that announce their addresses
+    director-1, director-2     one per file, each with an inbox; a director may also be a real server
+    web-4, mail-6, sorry-2     named after their role and the last octet of their address
+    client                     has a whole subnet of addresses
+    router                     between the client and the directors, if they announce their VIPs with BGP
 """
 
 from __future__ import annotations
@@ -22,24 +22,24 @@ from relevo.model.bgp import BgpRoute
 
 SMTP_PORTS: Final = (25, 465, 587)
 INBOX_PORTS: Final = range(2525, 2535)
-"""For the inbox of a director that is a real server at the port of ``smtp_server``."""
+"""Alternative inbox ports for a director that is also a real server on the port of ``smtp_server``."""
 PORT_SHIFT: Final = 8000
-"""Added to ports below 1024 where the lab may not bind those."""
+"""Added to ports below 1024 if the lab is not allowed to bind them."""
 SHORTEST_LAN: Final = 16
-"""Shortest prefix length of the lab's LAN: addresses further apart are hardly on one segment."""
+"""Shortest prefix length of the lab's LAN. Addresses that are further apart are unlikely to be on one segment."""
 CLIENTS: Final = IPv4Network("10.77.0.0/16")
-"""The client's addresses: many, so that persistence sees many clients."""
+"""The client's addresses. Persistence tests need many different ones."""
 
 
 class Service(msgspec.Struct, frozen=True):
-    """What a server runs on a port: ``smtp``, ``udp`` (echo), ``http``, or the ``inbox`` of a director."""
+    """A service on a port of a host: ``smtp``, ``udp`` (echo), ``http``, or the ``inbox`` of a director."""
 
     kind: str
     port: int
 
 
 class Host(msgspec.Struct):
-    """A machine: its name, its address, what it runs; ``file``, ``config_id`` and ``configuration`` are a director's."""
+    """A lab host and its services. Only directors have ``file``, ``config_id`` and ``configuration``."""
 
     name: str
     address: str
@@ -49,11 +49,11 @@ class Host(msgspec.Struct):
     config_id: str | None = None
     configuration: Configuration | None = None
     text: str = ""
-    """What a director runs in place of its file, if anything: ``sealing`` makes it."""
+    """The sanitised configuration that a director runs instead of its file, if set."""
     return_gateway: str = ""
-    """Of a server with NAT: the virtual address that is its gateway to the clients."""
+    """For a NAT server: the VIP that is its gateway to the clients."""
     virtual: list[str] = []
-    """Of a server with DR: the virtual addresses that it must have itself, as packets reach it unchanged."""
+    """For a DR server: the VIPs that it must have locally, because packets reach it unchanged."""
 
     @property
     def model(self) -> Configuration:
@@ -63,12 +63,12 @@ class Host(msgspec.Struct):
 
     @property
     def inbox(self) -> Service | None:
-        """Where the mails of a director go."""
+        """The service that receives a director's emails."""
         return next((service for service in self.services if service.kind == "inbox"), None)
 
 
 class Topology(msgspec.Struct):
-    """All machines of the lab on one LAN. Where directors announce their addresses, the client is behind a ``router``."""
+    """All lab hosts, on one LAN. If the directors announce their VIPs with BGP, the client is behind a ``router``."""
 
     lan: IPv4Network
     directors: list[Host]
@@ -89,12 +89,12 @@ class Topology(msgspec.Struct):
         return [route.prefix for route in _announced(self.model)]
 
     def server_at(self, address: str) -> Host:
-        """Return the machine of a real server; it may be a director."""
+        """Return the host of a real server, which may be a director."""
         return next(host for host in (*self.servers, *self.directors) if host.address == address)
 
 
 def plan(files: list[tuple[str, Configuration]]) -> Topology:
-    """Return the machines of ``files`` (name and model, one director each). ``LabError`` when they do not fit on one IPv4 LAN."""
+    """Return the topology for ``files`` (name and model of each director). Raise ``LabError`` unless it fits one IPv4 LAN."""
     if not files:
         raise LabError("the lab needs at least one configuration file")
     models = [model for _, model in files]
@@ -103,7 +103,8 @@ def plan(files: list[tuple[str, Configuration]]) -> Topology:
     lan = _lan(used)
     used.update(address for model in models for address in model.directors.addresses)
     candidates = list(lan.hosts())[:-3]
-    spare = (str(address) for address in reversed(candidates) if str(address) not in used)  # for machines that no file names
+    # For hosts without a configured address.
+    spare = (str(address) for address in reversed(candidates) if str(address) not in used)
     directors = [_director(number, file, model, lan, spare) for number, (file, model) in enumerate(files, 1)]
     client = Host("client", next(spare))
     for director in directors:
@@ -115,7 +116,7 @@ def plan(files: list[tuple[str, Configuration]]) -> Topology:
 
 
 def _servers(models: list[Configuration]) -> dict[str, Host]:
-    """Return the machines of real and sorry servers, by address."""
+    """Return the hosts of real and sorry servers, by address."""
     programs: dict[str, list[Service]] = {}
     sorry_addresses: set[str] = set()
     for service in (service for model in models for service in model.virtual_servers):
@@ -126,7 +127,7 @@ def _servers(models: list[Configuration]) -> dict[str, Host]:
         for endpoint in endpoints:
             running = programs.setdefault(endpoint.address, [])
             program = Service(kind_of(endpoint.port, service.protocol), endpoint.port)
-            if endpoint.port and program not in running:  # a server may be one of several virtual servers
+            if endpoint.port and program not in running:  # several virtual servers may share a real server
                 running.append(program)
     hosts: dict[str, Host] = {}
     for address, running in programs.items():
@@ -134,7 +135,7 @@ def _servers(models: list[Configuration]) -> dict[str, Host]:
         octets = address.split(".")
         name = f"{role}-{octets[-1]}"
         if any(host.name == name for host in hosts.values()):
-            name = f"{role}-{'.'.join(octets[-2:])}"  # two octets differ within ``SHORTEST_LAN``
+            name = f"{role}-{'.'.join(octets[-2:])}"  # unique within ``SHORTEST_LAN``
         hosts[address] = Host(name, address, services=running)
     return hosts
 
@@ -144,7 +145,7 @@ def _role(programs: list[Service]) -> str:
 
 
 def _addresses_on_lan(models: list[Configuration]) -> set[str]:
-    """Return the addresses of directors, and the virtual ones. Those that BGP announces lie behind the router instead."""
+    """Return the directors' addresses and the VIPs, except VIPs announced with BGP, which are behind the router."""
     routes = [route for model in models for route in _announced(model)]
     addresses: set[str] = set()
     for model in models:
@@ -154,29 +155,29 @@ def _addresses_on_lan(models: list[Configuration]) -> set[str]:
             addresses.update(model.bgp.directors)
         served = (service.endpoint.address for service in model.virtual_servers if not is_by_mark(service))
         addresses.update(address for address in served if not any(route.covers(address) for route in routes))
-    return addresses - {""}  # an instance need not name its source address
+    return addresses - {""}  # the source address of an instance is optional
 
 
 def _lan(addresses: Iterable[str]) -> IPv4Network:
-    """Return the smallest network from a /24 on that has all of these addresses."""
+    """Return the smallest network, /24 or larger, that contains all these addresses."""
     parsed = [ip_address(address) for address in addresses]
     if not parsed or any(address.version != 4 for address in parsed):
-        raise LabError("the lab builds IPv4 clusters; this one has other addresses, or none")
+        raise LabError("the lab supports only IPv4 clusters, but this configuration has IPv6 addresses or no addresses")
     for length in range(24, SHORTEST_LAN - 1, -1):
         network = IPv4Network((parsed[0], length), strict=False)
         if all(address in network for address in parsed):
             return network
     networks = collapse_addresses(IPv4Network((address, 24), strict=False) for address in parsed)
-    raise LabError(f"the lab has one LAN, but the addresses are in {', '.join(map(str, networks))}")
+    raise LabError(f"the lab supports only one LAN, but the addresses are in {', '.join(map(str, networks))}")
 
 
 def _director(number: int, file: str, model: Configuration, lan: IPv4Network, spare: Iterator[str]) -> Host:
-    """Return the machine of a file. It has the address and the interface that the file names, so that the file runs on it."""
+    """Return the host for a file. It gets the configured address and interface, so the file runs on it unchanged."""
     instance = model.vrrp_instances[0] if model.vrrp_instances else None
     listed = [address for address in model.directors.addresses if ip_address(address) in lan]
     if instance and instance.source_address:
         address = instance.source_address
-    elif number <= len(listed):  # every file lists all directors, and does not say which one it is
+    elif number <= len(listed):  # every file lists all directors without identifying its own
         address = listed[number - 1]
     else:
         address = next(spare)
@@ -185,9 +186,9 @@ def _director(number: int, file: str, model: Configuration, lan: IPv4Network, sp
 
 
 def _add_inbox(director: Host) -> None:
-    """Give a director that mails an inbox of its own, whichever server its file names.
+    """Give a director that sends emails its own inbox, regardless of its ``smtp_server``.
 
-    That one may be a name, or far away; or it is a real server, which the drill stops just when mails are due.
+    The configured server may be a host name, a remote host, or a real server that the drill stops just when emails are due.
     """
     mail = director.model.global_defs.mail.server
     if mail is None:
@@ -201,7 +202,7 @@ def _announced(model: Configuration) -> list[BgpRoute]:
 
 
 def prepare_for_packets(topology: Topology) -> None:
-    """Note on each server what it needs behind a plane that forwards packets: all but the proxy plane."""
+    """Record the setup that each server needs behind a packet-forwarding data plane, which is any but the proxy."""
     for director in topology.directors:
         for service in director.model.virtual_servers:
             if not is_by_mark(service):
@@ -217,20 +218,20 @@ def _prepare_servers(topology: Topology, service: VirtualServer) -> None:
         host = topology.server_at(endpoint.address)
         is_director = host in topology.directors
         if forwarding is Forwarding.NAT and not is_director:
-            # Answers must pass the director. A server has one gateway: behind several directors only FULLNAT works.
+            # Replies must pass through the director. A server has one gateway, so active-active directors need FULLNAT.
             host.return_gateway = host.return_gateway or virtual
-        # Packets by DR arrive unchanged. A director has the address by VRRP, unless it announces it to a router.
+        # DR packets arrive unchanged. A director gets the VIP from VRRP, unless it announces the VIP to a router.
         elif forwarding is Forwarding.DR and (topology.router or not is_director) and virtual not in host.virtual:
             host.virtual.append(virtual)
 
 
 def kind_of(port: int, protocol: Protocol) -> str:
-    """Return what the lab serves on a port of the files, or on one with ``PORT_SHIFT``: ``udp``, ``smtp`` or ``http``."""
+    """Return the lab service for a configured port, with or without ``PORT_SHIFT``: ``udp``, ``smtp`` or ``http``."""
     if protocol is Protocol.UDP:
         return "udp"
     return "smtp" if port in SMTP_PORTS or port - PORT_SHIFT in SMTP_PORTS else "http"
 
 
 def is_by_mark(service: VirtualServer) -> bool:
-    """Whether a service, or the first member of its group, has a firewall mark in place of an address."""
+    """Whether a service, or the first member of its group, is defined by a firewall mark instead of an address."""
     return bool(service.keys[0].mark)

@@ -1,5 +1,5 @@
-"""The steps of the drill, in a module for each topic. ``relevo.lab.drill`` puts them in order.
+"""The steps of the drill, with one module per topic. ``relevo.lab.drill`` defines their order.
 
-the steps       start, balance, outages (of servers), failover (VRRP), spread (BGP), records (mails and logs)
-they share      context (the running cluster), files (what its configuration implies), expected (the mails that are due)
+steps     start, balance, server_failures, failover (VRRP), ecmp (BGP), verify_mail_and_logs
+shared    context (the running cluster), expectations (derived from its configuration), expected_mail
 """

@@ -1,6 +1,6 @@
-"""The drill's steps about scheduling: requests are shared by weight, a client keeps its server, and that persistence expires.
+"""Drill steps for scheduling: distribution by weight, persistence, and the expiry of persistence.
 
-Every server of the lab answers with the name of its machine, so the client sees where each request has gone.
+Every lab server responds with its host name, so the client can tell which server handled each request.
 """
 
 from __future__ import annotations
@@ -21,89 +21,90 @@ from relevo.model.service_table import ConnectionFilter
 from relevo.planes import registry
 
 REQUESTS = 300
-"""Requests over which the weights are counted: a multiple of the sum of most small weights."""
+"""Number of requests for measuring the distribution. It is a multiple of most sums of small weights."""
 TOLERANCE: Final = 0.02
-"""The part of all requests by which a server may miss its share."""
+"""Allowed deviation from a server's share, as a fraction of all requests."""
 PERSISTENT_CLIENTS: Final = 12
 REQUESTS_IN_A_ROW: Final = 5
 CLOSED: Final = ("TIME_WAIT", "CLOSE", "LAST_ACK")
-"""States of connections that hold no persistence template."""
+"""Connection states that do not pin a persistence template."""
 
 
 class BalanceSteps(Steps):
-    """Steps that send requests to a cluster in which all is well."""
+    """Steps that send requests to a healthy cluster."""
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
-        self._idle_since: dict[str, float] = {}  # by service: when its persistent clients have last asked
+        self._idle_since: dict[str, float] = {}  # by service: time of the last request of its persistent clients
 
     def steps(self) -> list[Step]:
-        """Return the steps that count answers, for each service."""
+        """Return the distribution and persistence steps for each service."""
         steps = []
         for service in self.files.drilled_services():
             label = self.files.label(service)
-            steps.append(Step(f"{label}: {REQUESTS} requests by weight", partial(self.weights, service)))
+            steps.append(Step(f"{label}: balance {REQUESTS} requests by weight", partial(self.weights, service)))
             if service.persistence_timeout_s:
-                steps.append(Step(f"{label}: a client keeps its server", partial(self.persistence_holds, service)))
+                steps.append(Step(f"{label}: check persistence", partial(self.persistence_holds, service)))
         return steps
 
     def expiry_steps(self) -> list[Step]:
         """Return the steps that wait for the persistence timeout. They may run at any time after ``steps``."""
         return [
-            Step(f"{self.files.label(service)}: persistence expires", partial(self.persistence_expires, service))
+            Step(f"{self.files.label(service)}: wait for persistence to expire", partial(self.persistence_expires, service))
             for service in self.files.drilled_services()
             if service.persistence_timeout_s
         ]
 
     def weights(self, service: VirtualServer) -> str:
-        """Count which servers answer, with another client for each request. With wrr the shares must follow the weights."""
-        weights: Counter[str] = Counter()  # by machine, which may be a real server at several ports
+        """Count the responses per server, using a new client for each request. With wrr the shares must match the weights."""
+        weights: Counter[str] = Counter()  # by host, which may be a real server on several ports
         for server in service.real_servers:
             weights[self.files.machine(server.endpoint).name] += server.weight
         answers = self.context.answers(service, REQUESTS)
         shares = ", ".join(f"{name} {answers[name]}" for name in weights)
         if answers[NOBODY]:
-            raise StepFailed(f"{answers[NOBODY]} of {REQUESTS} failed; {shares}")
+            raise StepFailed(f"{answers[NOBODY]} of {REQUESTS} requests failed; requests per server: {shares}")
         if service.scheduler == "wrr" and weights.total():
             for name, weight in weights.items():
                 share = REQUESTS * weight / weights.total()
                 if abs(answers[name] - share) > _tolerated_requests(service):
-                    raise StepFailed(f"{shares}; wanted {share:.0f} for {name}")
+                    raise StepFailed(f"requests per server: {shares}; expected {share:.0f} for {name}")
         elif set(answers) - set(weights):
-            raise StepFailed(f"machines other than the real servers answered: {dict(answers)}")
-        return f"{shares} ({service.scheduler})"
+            raise StepFailed(f"hosts other than the real servers answered: {dict(answers)}")
+        return f"requests per server: {shares} ({service.scheduler})"
 
     def persistence_holds(self, service: VirtualServer) -> str:
-        """Check that each of several clients gets the same server again and again."""
+        """Check that each of several clients always reaches the same server."""
         virtual = self.files.in_lab(service.endpoint)
         clients_by_machine: Counter[str] = Counter()
         for client in self.context.fresh_clients(PERSISTENT_CLIENTS):
-            # In a row: if the clients took turns, a round robin over two or three servers would give each its server again.
+            # Send them consecutively: with interleaved clients, round robin over two or three servers would look persistent.
             answers = [self.context.client.who(virtual, client) for _ in range(REQUESTS_IN_A_ROW)]
             if len(set(answers)) > 1 or NOBODY in answers:
-                raise StepFailed(f"a client moved: {answers}")
+                raise StepFailed(f"a client did not stay on one server: {answers}")
             clients_by_machine[answers[0]] += 1
         self._idle_since[service.name] = time.monotonic()
-        return f"{PERSISTENT_CLIENTS} clients, {REQUESTS_IN_A_ROW} times each: the same server ({dict(clients_by_machine)})"
+        shares = ", ".join(f"{name} {count}" for name, count in clients_by_machine.items())
+        return f"{PERSISTENT_CLIENTS} clients each reached one server {REQUESTS_IN_A_ROW} times (clients: {shares})"
 
     def persistence_expires(self, service: VirtualServer) -> str:
         """Check that the persistence templates of idle clients expire after the timeout."""
         idle_since = self._idle_since.get(service.name)
         if idle_since is None:
-            raise StepFailed("no client had a persistence template")
+            raise StepFailed("cannot test expiry: the persistence step failed")
         timeout_s = shortened_timeout(service.persistence_timeout_s, self.cluster.speed_up)
         self.context.report(f"waiting for the persistence timeout of {timeout_s} s")
         plane = self.cluster.snapshot(self.context.require_master()).balancer.plane
         remaining_s = max(0.0, idle_since + timeout_s - time.monotonic())
         bound_s = remaining_s + timeout_s + registry.capabilities(plane).template_lag_s + SLACK_S
-        self.context.wait("persistence templates have expired", partial(self._have_expired, service), bound_s)
+        self.context.wait("the persistence templates have expired", partial(self._have_expired, service), bound_s)
         idle_s = time.monotonic() - idle_since
-        return f"no persistence template is left {idle_s:.0f} s after the last request (timeout {timeout_s} s)"
+        return f"templates expired within {idle_s:.0f} s of the last request (timeout {timeout_s} s)"
 
     def _have_expired(self, service: VirtualServer) -> bool:
-        """Whether the master has no more templates than clients with a connection.
+        """Whether the master has at most as many templates as there are clients with an open connection.
 
-        A connection holds its template: one that was given up half open does so for a minute.
+        A connection pins its template; an abandoned half-open connection does so for a minute.
         """
         master = self.context.master()
         if master is None:

@@ -1,14 +1,14 @@
-"""What a step of the drill is, and the context in which it runs.
+"""Base classes for drill steps, and the context in which they run.
 
-A step is a method of a ``Steps`` class. It changes the ``cluster``, and waits through the ``Context`` until the directors show
-the state that should follow. The ``files`` say how long that may take. At last the step notes which mails are ``expected``:
+A step is a method of a ``Steps`` class. It changes the ``cluster`` and uses the ``Context`` to wait until the directors report
+the expected state. The time limit is derived from the configuration. Finally the step records which emails are ``expected``:
 
     self.cluster.stop_director(master)
-    took_s = self.context.wait("another director is master", has_successor, self.files.shutdown_bound_s())
+    took_s = self.context.wait("another director is master", has_new_master, self.files.shutdown_bound_s())
     self.expected.transition(master, "STOP")
     return f"after {took_s:.1f} s"
 
-A ``Context`` only observes: it reads snapshots and sends the client's requests, and never changes the cluster.
+A ``Context`` reads snapshots and sends client requests. It never changes the cluster.
 """
 
 from __future__ import annotations
@@ -29,36 +29,36 @@ from relevo.model import Endpoint, RealServer, VirtualServer
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 FIRST_CLIENT: Final = 10_000
-"""Clients with lower numbers hold connections, or probe (``relevo.lab.client``)."""
+"""Lower client numbers are reserved for long-lived connections and probes (``relevo.lab.client``)."""
 POLL_S = 0.1
 REPORT_S: Final = 1.0
-"""Seconds between two lines of progress during a wait."""
+"""Seconds between progress messages during a wait."""
 FIRST_CHECK_S: Final = 5.0
 """Seconds that the first check of a server may take after its warm-up."""
 NOBODY: Final = ""
-"""Stands for the name of a machine where a request got no answer."""
+"""Used in place of a host name for a request that received no response."""
 
 
 class Detailed(NamedTuple):
-    """The result of a step that has more to show than a line."""
+    """The result of a step with multi-line details."""
 
     measured: str
     detail: str
 
 
 class Step(NamedTuple):
-    """One check. ``run`` returns what was measured, or raises ``StepFailed``."""
+    """One step of the drill. ``run`` returns the measurement or raises ``StepFailed``."""
 
     name: str
     run: Callable[[], str | Detailed]
 
 
 class StepFailed(Exception):
-    """A step found something other than it expected; the text says what."""
+    """A step did not get the expected result. The message describes the difference."""
 
 
 class Steps:
-    """Base of the steps of one topic."""
+    """Base class for the steps of one topic."""
 
     def __init__(self, context: Context) -> None:
         self.context = context
@@ -68,7 +68,7 @@ class Steps:
 
 
 class Context:
-    """A running cluster as the steps see it. ``report`` receives a line of progress now and then."""
+    """Read-only view of a running cluster. ``report`` is called with progress messages."""
 
     def __init__(self, cluster: Cluster, report: Callable[[str], None]) -> None:
         self.cluster = cluster
@@ -78,23 +78,23 @@ class Context:
         self.client = Client(cluster.stage, cluster.topology.client, abrupt=cluster.speed_up != 1)
         self._next_client = FIRST_CLIENT
 
-    # -- what clients see --------------------------------------------------------------------------------------
+    # -- client requests ---------------------------------------------------------------------------------------
 
     def fresh_clients(self, count: int) -> range:
-        """Return the numbers of ``count`` clients that no step has used yet, and that so have no persistence template."""
+        """Return the numbers of ``count`` unused clients, which therefore have no persistence template."""
         clients = range(self._next_client, self._next_client + count)
         self._next_client = clients.stop
         return clients
 
     def answers(self, service: VirtualServer, count: int) -> Counter[str]:
-        """Have ``count`` new clients ask a service; return how often each machine answered, or ``NOBODY``."""
+        """Send one request from each of ``count`` new clients; count the responses per host, and failures under ``NOBODY``."""
         virtual = self.files.in_lab(service.endpoint)
         return Counter(self.client.who(virtual, client) for client in self.fresh_clients(count))
 
-    # -- what the directors say --------------------------------------------------------------------------------
+    # -- director state ----------------------------------------------------------------------------------------
 
     def snapshots(self) -> dict[str, Snapshot]:
-        """Return the snapshots of the directors that run, by name."""
+        """Return the snapshots of the running directors, by name."""
         snapshots = {}
         for director in self.files.directors:
             with contextlib.suppress(ControlError):  # a step has stopped or crashed it
@@ -102,12 +102,12 @@ class Context:
         return snapshots
 
     def running_directors(self) -> list[Host]:
-        """Return the directors that answer."""
+        """Return the directors that reply on their control socket."""
         running = self.snapshots()
         return [director for director in self.files.directors if director.name in running]
 
     def master(self) -> Host | None:
-        """Return the director that is master of all drilled instances; in a cluster without VRRP, the first director."""
+        """Return the director that is master of all tested instances; without VRRP, the first director."""
         drilled = {instance.name for instance in self.files.instances()}
         if not drilled:
             return self.files.directors[0]
@@ -119,31 +119,31 @@ class Context:
         return None
 
     def require_master(self) -> Host:
-        """Return the master; ``StepFailed`` when there is none."""
+        """Return the master; raise ``StepFailed`` if there is none."""
         master = self.master()
         if master is None:
-            raise StepFailed("there is no master")
+            raise StepFailed("no director is master")
         return master
 
     def pool_of(self, service: VirtualServer, snapshot: Snapshot) -> ServiceSnapshot:
-        """Find a service of the files in a director's snapshot."""
+        """Find a configured service in a director's snapshot."""
         virtual = str(self.files.in_lab(service.endpoint))
         return next(pool for pool in snapshot.balancer.services if pool.protocol == service.protocol and pool.endpoint == virtual)
 
     def everywhere(self, service: VirtualServer, test: Callable[[ServiceSnapshot], bool]) -> bool:
-        """Whether any director runs, and ``test`` holds for a service on each that does."""
+        """Whether at least one director is running, and ``test`` is true for the service on every running director."""
         snapshots = self.snapshots().values()
         return bool(snapshots) and all(test(self.pool_of(service, snapshot)) for snapshot in snapshots)
 
     # -- waiting -----------------------------------------------------------------------------------------------
 
     def wait(self, goal: str, condition: Callable[[], object], limit_s: float) -> float:
-        """Wait for ``condition``; return the seconds that it took. ``StepFailed`` after ``limit_s``."""
+        """Wait for ``condition`` and return the elapsed seconds. Raise ``StepFailed`` after ``limit_s``."""
         begun = reported_at = time.monotonic()
         while not condition():
             now = time.monotonic()
             if now - begun > limit_s:
-                raise StepFailed(f"not within {limit_s:.0f} s: {goal}")
+                raise StepFailed(f"timed out after {limit_s:.0f} s waiting until {goal}")
             if now - reported_at > REPORT_S:
                 reported_at = now
                 self.report(f"waiting until {goal} ({now - begun:.0f} of at most {limit_s:.0f} s)")
@@ -151,7 +151,7 @@ class Context:
         return time.monotonic() - begun
 
     def await_servers(self, goal: str, service: VirtualServer, servers: Iterable[RealServer], *, up: bool) -> float:
-        """Wait until every director that runs has these servers in service, or out of it; return the seconds that it took."""
+        """Wait until these servers are in service (``up``) or removed on every running director; return the elapsed seconds."""
         endpoints = [self.files.in_lab(server.endpoint) for server in servers]
 
         def has_noticed(pool: ServiceSnapshot) -> bool:
@@ -160,14 +160,14 @@ class Context:
         return self.wait(goal, lambda: self.everywhere(service, has_noticed), self.files.removal_bound_s(service))
 
     def await_first_checks(self) -> None:
-        """Wait until every check has run once: from then on a failure needs its retries."""
+        """Wait until every health check has run once. From then on, a server is removed only after its retries."""
 
         def all_have_run() -> bool:
             return all(check.last_at is not None for snapshot in self.snapshots().values() for check in snapshot.balancer.checks)
 
-        self.wait("every server was checked", all_have_run, self.files.warmup_s() + FIRST_CHECK_S + SLACK_S)
+        self.wait("every real server has been checked", all_have_run, self.files.warmup_s() + FIRST_CHECK_S + SLACK_S)
 
 
 def _is_in_service(pool: ServiceSnapshot, endpoint: Endpoint) -> bool:
-    """Whether the plane schedules connections to a server."""
+    """Whether the data plane schedules connections to a server."""
     return any(server.up and server.in_plane for server in pool.servers if server.endpoint == str(endpoint))

@@ -1,7 +1,7 @@
-"""The drill's steps for directors that all work at once, behind a router that spreads connections over them by BGP.
+"""Drill steps for active-active directors behind a router that balances across them with BGP and ECMP.
 
-One dies, returns, and another is drained, while a client sends requests. The steps run in their order, and each begins with the
-cluster as the one before has left it. A step returns what it measured, or raises ``StepFailed``.
+While a client sends requests, one director crashes and restarts, and another is drained. The steps run in order, and each
+starts from the state that the previous one left. A step returns its measurement or raises ``StepFailed``.
 """
 
 from __future__ import annotations
@@ -18,52 +18,52 @@ from relevo.lab.topology import Host
 from relevo.model import VirtualServer
 
 NOTICED_S = 1.0
-"""Within so long a router notices a dead neighbour: BFD needs a tenth of a second."""
+"""Time limit for the router to detect a dead neighbour. BFD needs 0.1 s."""
 FIRST_SESSION_S = 10.0
 NEW_SESSION_S = 15.0
-"""Seconds until the router has a way over a director: after the start, and after a crash."""
+"""Time limits for the router to learn a director's routes: after the start, and after a crash."""
 SYNC_S = 1.5
-"""After this time the other directors have a new connection: its entry is on its way for at most a second."""
+"""Time for a new connection to reach the other directors. Connection sync takes at most a second."""
 BEFORE_S = 0.3
 AFTER_S = 0.7
-"""Seconds of probes before and after a director goes: the gap lies between the answers that they get."""
+"""Seconds of probing before and after a director leaves, so that responses enclose the interruption."""
 REQUESTS = 60
-"""Requests of new clients, none of which may fail when a director is back."""
+"""Number of requests from new clients after a director returns. None may fail."""
 HELD = 60
-"""Connections that are held open, and that the router spreads over the directors."""
+"""Number of connections that are kept open. The router distributes them across the directors."""
 
 
 class SpreadSteps(Steps):
-    """Steps that take directors away from the router, and count what clients notice."""
+    """Steps that remove directors from the ECMP route and measure the effect on clients."""
 
     def first_steps(self) -> list[Step]:
-        """Return the step that waits until all directors are announced; none without a router."""
+        """Return the step that waits until all directors announce their routes; no step without a router."""
         if self.cluster.topology.router is None:
             return []
-        return [Step("the router spreads connections over every director", self.announced)]
+        return [Step("check that the router has an ECMP route via every director", self.announced)]
 
     def steps(self) -> list[Step]:
-        """Return the steps in which directors leave. They need a router, a second director, and a service to ask."""
+        """Return the steps that remove directors. They require a router, a second director and a testable service."""
         service = self.files.probed_service()
         if self.cluster.topology.router is None or len(self.files.directors) < 2 or service is None:
             return []
         return [
-            Step("a director dies", partial(self.director_dies, service)),
-            Step("it returns", self.director_returns),
-            Step("another is drained", partial(self.director_leaves, service)),
-            Step("it is announced again", partial(self.director_comes_back, service)),
+            Step("crash a director", partial(self.director_dies, service)),
+            Step("reboot the crashed director", self.director_returns),
+            Step("drain another director (relevo failover bgp)", partial(self.director_leaves, service)),
+            Step("undo the drain (relevo failover bgp --back)", partial(self.director_comes_back, service)),
         ]
 
     def announced(self) -> str:
-        """Wait until the router has a way over every director."""
+        """Wait until every director is a next hop of the router."""
         took_s = self._await_next_hops(self.files.directors, FIRST_SESSION_S + SLACK_S)
-        return f"{', '.join(director.name for director in self.files.directors)} after {took_s:.1f} s"
+        return f"next hops {', '.join(director.name for director in self.files.directors)} after {took_s:.1f} s"
 
     def director_dies(self, service: VirtualServer) -> str:
-        """Crash the first director, with the real servers that it may be; connections to other servers must go on."""
+        """Crash the first director and any real servers on its host. Connections to other servers must survive."""
         dying = self.files.directors[0]
         held = self.context.client.hold(service.endpoint, HELD)
-        # The director may be a real server too. Connections that it answers itself die with it, and are not counted.
+        # The director may also be a real server. Connections to that server are lost with it and are not counted.
         lasting = [sock for sock in held if greet(sock, service.endpoint, close=False) != dying.name]
         time.sleep(SYNC_S)
         with Prober(self.context.client, service.endpoint, PROBE_S).running() as probes:
@@ -76,15 +76,17 @@ class SpreadSteps(Steps):
         for sock in held:
             sock.close()
         if lost:
-            raise StepFailed(f"{lost} of {len(lasting)} connections lost to servers that live")
+            raise StepFailed(f"{lost} of {len(lasting)} connections to healthy servers were lost")
         gap_ms = 1000 * probes.longest_gap_s()
-        return f"noticed after {took_s:.2f} s; gap {gap_ms:.0f} ms; none of {len(lasting)} connections to other servers lost"
+        return (
+            f"route removed after {took_s:.2f} s; outage {gap_ms:.0f} ms; 0 of {len(lasting)} connections to other servers lost"
+        )
 
     def director_returns(self) -> str:
-        """Start the first director again; it must be announced only when its checks have run."""
+        """Restart the first director. It must announce its routes only after its health checks have run."""
         self.cluster.revive_director(self.files.directors[0])
         self.context.await_first_checks()
-        return f"announced again after {self._await_next_hops(self.files.directors, NEW_SESSION_S + SLACK_S):.1f} s"
+        return f"route restored after {self._await_next_hops(self.files.directors, NEW_SESSION_S + SLACK_S):.1f} s"
 
     def director_leaves(self, service: VirtualServer) -> str:
         """Run ``relevo failover bgp`` on the last director; no request may fail."""
@@ -96,7 +98,7 @@ class SpreadSteps(Steps):
             time.sleep(AFTER_S)
         if leaving in self._next_hops() or probes.failed:
             raise StepFailed(f"{probes.failed} of {probes.sent} requests failed")
-        return f"{leaving.name} left within {took_s:.1f} s; 0 of {probes.sent} requests failed"
+        return f"route via {leaving.name} withdrawn within {took_s:.1f} s; 0 of {probes.sent} requests failed"
 
     def director_comes_back(self, service: VirtualServer) -> str:
         """Run ``relevo failover bgp --back``."""
@@ -105,14 +107,14 @@ class SpreadSteps(Steps):
         answers = self.context.answers(service, REQUESTS)
         if answers[NOBODY]:
             raise StepFailed(f"{answers[NOBODY]} of {REQUESTS} requests failed")
-        return f"after {took_s:.1f} s"
+        return f"route restored after {took_s:.1f} s"
 
     def _next_hops(self) -> list[Host]:
-        """Return the directors over which the router has a way to every prefix."""
+        """Return the directors that are a next hop for every announced prefix."""
         routes = [self.cluster.next_hops(prefix) for prefix in self.cluster.topology.announced()]
         return [director for director in self.files.directors if all(director in hops for hops in routes)]
 
     def _await_next_hops(self, directors: list[Host], limit_s: float) -> float:
-        """Wait until the router uses these directors and no others; return the seconds that it took."""
-        goal = f"the router uses {' '.join(director.name for director in directors)}"
+        """Wait until exactly these directors are the router's next hops; return the elapsed seconds."""
+        goal = f"the router's next hops are {' '.join(director.name for director in directors)}"
         return self.context.wait(goal, lambda: self._next_hops() == directors, limit_s)

@@ -1,7 +1,7 @@
-"""The mails that each director must have sent so far. Steps add to them, and ``records`` compares them with the inboxes.
+"""The emails that each director must have sent so far. Steps add to them; ``verify_mail_and_logs`` checks the inboxes.
 
-Mails are known by their subjects, which are keepalived's. They are expected in groups: the groups arrive in their order, and the
-mails of one group in any order.
+Emails are identified by their subjects, which are keepalived's. They are expected in groups. The groups must arrive in order,
+but the emails within a group may arrive in any order.
 
     {"VRRP Instance VI_1 - Entering BACKUP state"}
     {"VRRP Instance VI_1 - Entering MASTER state"}
@@ -19,7 +19,7 @@ from relevo.model import Endpoint, VirtualServer
 
 
 class Expected:
-    """What the steps so far must have left in mails and logs. Directors are known by their names."""
+    """The emails and log lines that the steps so far must have caused, by director name."""
 
     def __init__(self, files: Files) -> None:
         self._files = files
@@ -27,18 +27,18 @@ class Expected:
         self.were_master: set[str] = set()
 
     def group(self, director: Host, subjects: Sequence[str]) -> None:
-        """Expect mails after all that are expected so far, in any order among themselves."""
+        """Expect a group of emails, in any order, after all that are already expected."""
         if subjects:
             self.mails[director.name].append(Counter(subjects))
 
     def transition(self, director: Host, state: str, beside: Sequence[str] = ()) -> None:
-        """Expect the mails of instances that enter ``state``, or ``STOP``. The mails ``beside`` belong to the same group."""
+        """Expect the emails of instances that enter ``state``, or ``STOP``. The subjects in ``beside`` join the same group."""
         if state == "MASTER":
             self.were_master.add(director.name)
         self.group(director, [*self._instance_subjects(director, state), *beside])
 
     def start(self, director: Host, *, as_master: bool) -> None:
-        """Expect the mails of a director that starts: it becomes backup, perhaps master, and its services are up."""
+        """Expect the emails of a director that starts: it becomes backup, possibly master, and its services come up."""
         services = [
             f"Virtualserver {self._files.name_in_logs(service)} - UP"
             for service in self._files.services
@@ -46,14 +46,14 @@ class Expected:
         ]
         if not as_master:
             self.transition(director, "BACKUP", beside=services)
-        elif services:  # they may come before, between or after the transitions, so all are one group
+        elif services:  # these may arrive before, between or after the transitions, so all form one group
             self.transition(director, "MASTER", beside=[*services, *self._instance_subjects(director, "BACKUP")])
         else:
             self.transition(director, "BACKUP")
             self.transition(director, "MASTER")
 
     def server_subjects(self, endpoints: set[Endpoint], *, up: bool) -> list[str]:
-        """Return the subjects of the mails when these servers go up or down: their own, and those of quorums."""
+        """Return the subjects that are sent when these servers go up or down, including those for quorum changes."""
         state = "UP" if up else "DOWN"
         subjects = []
         for service in self._files.drilled_services():
@@ -67,7 +67,7 @@ class Expected:
         return subjects
 
     def is_predictable(self, subject: str) -> bool:
-        """Whether the files predict a mail. They predict none about problems, or about what the drill leaves alone."""
+        """Whether the drill can predict an email. It cannot for problem alerts, or for untested instances and services."""
         ignored = [f"VRRP Instance {instance.name}" for instance in self._files.staying_instances()]
         ignored += [f"server {self._files.name_in_logs(service)}" for service in self._files.unserved_services()]
         about, _, _state = subject.rpartition(" - ")
@@ -85,6 +85,6 @@ def _mails_at_start(service: VirtualServer) -> bool:
 
 
 def _is_down_without(service: VirtualServer, endpoints: set[Endpoint]) -> bool:
-    """Whether a service loses its quorum with these servers, as one with a single server does."""
+    """Whether a service loses its quorum when these servers are down, as a service with a single server does."""
     weight = sum(server.weight for server in service.real_servers if server.endpoint not in endpoints)
     return weight < max(1, service.quorum - service.hysteresis)

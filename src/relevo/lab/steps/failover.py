@@ -1,13 +1,13 @@
-"""The drill's steps for a pair with VRRP: the preferred master loses its addresses in four ways, and gets them back each time.
+"""Drill steps for a VRRP pair: four kinds of failover from the preferred master, each followed by a failback.
 
-    it goes                        it comes back
-    its machine crashes            it boots
-    its daemon is stopped          its daemon starts
+    failover                       failback
+    the host crashes               the host reboots
+    the daemon is stopped          the daemon is started
     relevo failover                relevo failover --back
     a tracked script fails         the script succeeds
 
-Each step begins with the cluster as the one before has left it. Where the files have a service that the client can ask, the
-takeover happens under traffic, and the step measures the gap and the lost connections. Otherwise it measures the takeover alone.
+Each step starts from the state that the previous one left. If the configuration has a testable service, the failover happens
+under traffic, and the step measures the outage and the lost connections. Otherwise it only checks the takeover.
 """
 
 from __future__ import annotations
@@ -29,42 +29,41 @@ from relevo.model import Endpoint, VrrpInstance, VrrpScript
 from relevo.model.service_table import SyncRole
 
 HELD: Final = 20
-"""Connections that each step holds open, to count how many are lost."""
+"""Number of connections that each step keeps open, to count how many are lost."""
 SYNC_S: Final = 2.5
-"""After this time the peers have a new connection: the kernel's sync daemon holds messages back for up to two seconds."""
+"""Time for a new connection to reach the peers. The kernel's sync daemon buffers messages for up to two seconds."""
 BEFORE_S: Final = 0.3
 AFTER_S: Final = 0.7
-"""Seconds of probes before and after a takeover: the gap lies between the answers that they get."""
+"""Seconds of probing before and after a takeover, so that responses enclose the outage."""
 MIN_ANSWERS: Final = 10
-"""With fewer answered probes the service does not work, however short the gap is."""
+"""With fewer answered probes the service is considered broken, however short the outage is."""
 
 Action = Callable[[], None]
 
 
 class FailoverSteps(Steps):
-    """Steps that take the mastery from one director to another."""
+    """Steps that move the MASTER state from one director to another."""
 
     def steps(self) -> list[Step]:
-        """Return the steps; none without VRRP or a second director."""
+        """Return the steps; none without VRRP or without a second director."""
         if len(self.files.directors) < 2 or not self.files.instances():
             return []
-        returns = "it returns and takes over" if self._preempts() else "it returns, waits, and is handed back"
-        takes_back = "it takes over again by its priority" if self._preempts() else "it waits, and is handed back"
+        failback = "preemption" if self._preempts() else "manual failback (nopreempt)"
         steps = [
-            Step("the master crashes", self.master_crashes),
-            Step(returns, partial(self.master_returns, after_crash=True)),
-            Step("the master stops gracefully", self.master_stops),
-            Step(f"{returns} again", self.master_returns),
-            Step("it hands over as planned", self.master_hands_over),
-            Step(takes_back, self.master_takes_back),
+            Step("crash the master", self.master_crashes),
+            Step(f"reboot the crashed director: {failback}", partial(self.master_returns, after_crash=True)),
+            Step("stop the master gracefully", self.master_stops),
+            Step(f"start the stopped director: {failback}", self.master_returns),
+            Step("run a planned failover (relevo failover)", self.master_hands_over),
+            Step(f"undo the planned failover: {failback}", self.master_takes_back),
         ]
         if script := self._decisive_script():
-            steps.append(Step(f"vrrp_script {script.name} fails on the master", partial(self.script_fails, script)))
-            steps.append(Step("it succeeds again", partial(self.script_succeeds, script)))
+            steps.append(Step(f"make vrrp_script {script.name} fail on the master", partial(self.script_fails, script)))
+            steps.append(Step(f"make vrrp_script {script.name} succeed again", partial(self.script_succeeds, script)))
         return steps
 
     def _preempts(self) -> bool:
-        """Whether the preferred master takes over by its priority."""
+        """Whether the preferred master preempts in all its instances."""
         return all(instance.preempt for instance in self.files.instances(self.files.preferred_master))
 
     def _decisive_script(self) -> VrrpScript | None:
@@ -79,10 +78,10 @@ class FailoverSteps(Steps):
                 return script
         return None
 
-    # -- the master goes ---------------------------------------------------------------------------------------
+    # -- failover ----------------------------------------------------------------------------------------------
 
     def master_crashes(self) -> str:
-        """Crash the master's machine, with the real servers that it may be."""
+        """Crash the master's host, including any real servers on it."""
         master = self.context.require_master()
         measured = self._measure_takeover(partial(self.cluster.crash_director, master), self.files.takeover_bound_s())
         servers_down = self._await_servers_on(master, up=False)
@@ -90,21 +89,21 @@ class FailoverSteps(Steps):
         return measured
 
     def master_stops(self) -> str:
-        """Stop the master gracefully: it sends priority 0, so that the backup need not wait for its timer."""
+        """Stop the master gracefully. It sends priority 0, so the backup does not wait for the master-down timer."""
         master = self.context.require_master()
         measured = self._measure_takeover(partial(self.cluster.stop_director, master), self.files.shutdown_bound_s())
         self._expect_takeover(master, "STOP")
         return measured
 
     def master_hands_over(self) -> str:
-        """Run ``relevo failover`` on the master; it must go on as backup."""
+        """Run ``relevo failover`` on the master, which must continue as backup."""
         master = self.context.require_master()
         measured = self._measure_takeover(partial(self._failover, master), self.files.shutdown_bound_s())
         self._expect_takeover(master, "BACKUP")
         return measured
 
     def script_fails(self, script: VrrpScript) -> str:
-        """Have a tracked script fail on the master; another director must take over."""
+        """Make a tracked script fail on the master; another director must take over."""
         master = self.context.require_master()
         fail = partial(self.cluster.set_script, master, script.name, passes=False)
         noticed_s = script.interval_s * (script.fall + 1) + script.timeout_s
@@ -112,10 +111,10 @@ class FailoverSteps(Steps):
         self._expect_takeover(master, "FAULT" if self._has_fault(master) else "BACKUP")
         return measured
 
-    # -- the preferred master comes back -----------------------------------------------------------------------
+    # -- failback ----------------------------------------------------------------------------------------------
 
     def master_returns(self, *, after_crash: bool = False) -> str:
-        """Start the preferred master again; it must become master. After a crash its real servers return too."""
+        """Restart the preferred master, which must become master. After a crash its real servers restart too."""
         preferred, stand_in = self.files.preferred_master, self.context.require_master()
 
         def revive() -> str:
@@ -130,7 +129,7 @@ class FailoverSteps(Steps):
         else:
             with Prober(self.context.client, service, PROBE_S).running() as probes:
                 measured = revive()
-            measured += f"; gap {probes.longest_gap_s() * 1000:.0f} ms"
+            measured += f"; outage {probes.longest_gap_s() * 1000:.0f} ms"
         self.expected.start(preferred, as_master=True)
         self.context.await_first_checks()
         servers_up = self._await_servers_on(preferred, up=True) if after_crash else []
@@ -146,7 +145,7 @@ class FailoverSteps(Steps):
         return measured
 
     def script_succeeds(self, script: VrrpScript) -> str:
-        """Have the script succeed again; the preferred master must become master again."""
+        """Make the script succeed again; the preferred master must become master again."""
         preferred, stand_in = self.files.preferred_master, self.context.require_master()
         had_fault = self._has_fault(preferred)
         succeed = partial(self.cluster.set_script, preferred, script.name, passes=True)
@@ -159,7 +158,7 @@ class FailoverSteps(Steps):
         return measured
 
     def _bring_back(self, recover: Action, noticed_s: float = 0.0) -> None:
-        """Have the preferred master ``recover``. With ``nopreempt`` it must stay backup, until its stand-in hands over."""
+        """Call ``recover``. With ``nopreempt`` the preferred master must stay backup until a planned failover."""
         preferred, stand_in = self.files.preferred_master, self.context.require_master()
         recover()
         if self._preempts():
@@ -167,36 +166,38 @@ class FailoverSteps(Steps):
         self.context.wait(f"{preferred.name} is backup", partial(self._is_backup, preferred), noticed_s + SLACK_S)
         time.sleep(self.files.takeover_bound_s() - SLACK_S)  # a director that preempts would be master by then
         if not self._is_backup(preferred):
-            raise StepFailed(f"{preferred.name} has not stayed backup, though it has nopreempt")
+            raise StepFailed(f"{preferred.name} did not stay backup although nopreempt is set")
         self._failover(stand_in)
-        self._failover(stand_in, back=True)  # else it would ignore its own priority in the steps that follow
+        self._failover(stand_in, back=True)  # otherwise it would not preempt in the following steps
 
     # -- measuring ---------------------------------------------------------------------------------------------
 
     def _measure_takeover(self, trigger: Action, bound_s: float) -> str:
-        """Call ``trigger``; ``StepFailed`` for a gap above ``bound_s``, or for a lost connection that was synchronised."""
+        """Call ``trigger``. Raise ``StepFailed`` if the outage exceeds ``bound_s`` or a synchronised connection is lost."""
         master = self.context.require_master()
         service = self._probed_endpoint()
         if service is None:
             self._take_over(master, trigger, bound_s)
-            return f"{self.context.require_master().name} is master; no service shows the gap"
+            return f"{self.context.require_master().name} is master; outage not measured (no testable service)"
 
         is_synchronised = self._sends_connections(master)
         held = self.context.client.hold(service, HELD)
         with Prober(self.context.client, service, PROBE_S).running() as probes:
             time.sleep(SYNC_S if is_synchronised else BEFORE_S)
             self._take_over(master, trigger, bound_s)
-        lost = HELD - sum(still_alive(sock, service) for sock in held)  # ``held`` lacks those that were never answered
+        lost = HELD - sum(still_alive(sock, service) for sock in held)  # ``held`` excludes connections that never got a response
         for sock in held:
             sock.close()
 
         gap_s = probes.longest_gap_s()
         if gap_s > bound_s or len(probes.answers) < MIN_ANSWERS:
-            raise StepFailed(f"no answer for {gap_s:.2f} s, at most {bound_s:.1f} s allowed")
+            raise StepFailed(
+                f"outage {gap_s:.2f} s (limit {bound_s:.1f} s); {len(probes.answers)} probes answered (minimum {MIN_ANSWERS})"
+            )
         successor = self.context.require_master()
         if lost and is_synchronised:
-            raise StepFailed(f"{lost} of {HELD} held connections lost, though connections are synchronised")
-        return f"{successor.name} answers after a gap of {gap_s * 1000:.0f} ms; {lost} of {HELD} held connections lost"
+            raise StepFailed(f"{lost} of {HELD} open connections lost although connection sync is enabled")
+        return f"{successor.name} is master; outage {gap_s * 1000:.0f} ms; {lost} of {HELD} open connections lost"
 
     def _take_over(self, master: Host, trigger: Action, bound_s: float) -> None:
         """Call ``trigger``, and wait until another director is master."""
@@ -208,7 +209,7 @@ class FailoverSteps(Steps):
         service = self.files.probed_service()
         return None if service is None else self.files.in_lab(service.endpoint)
 
-    # -- asking directors --------------------------------------------------------------------------------------
+    # -- control socket requests -------------------------------------------------------------------------------
 
     def _failover(self, director: Host, *, back: bool = False) -> None:
         for instance in self.files.instances():
@@ -228,7 +229,7 @@ class FailoverSteps(Steps):
         sync = self.cluster.snapshot(director).balancer.sync
         return sync is not None and SyncRole.MASTER in sync.roles and not sync.problem
 
-    # -- mails -------------------------------------------------------------------------------------------------
+    # -- expected emails ---------------------------------------------------------------------------------------
 
     def _expect_takeover(self, former_master: Host, state: str) -> None:
         self.expected.transition(former_master, state)
@@ -240,18 +241,18 @@ class FailoverSteps(Steps):
         self.context.await_first_checks()
 
     def _await_servers_on(self, director: Host, *, up: bool) -> list[str]:
-        """Wait until the real servers on a director's machine are back, or removed; return the subjects of their mails."""
+        """Wait until the real servers on a director's host are in service, or removed; return the expected email subjects."""
         endpoints = set()
         for service in self.files.drilled_services():
             for server in service.real_servers:
                 if self.files.machine(server.endpoint) is director:
-                    goal = f"{self.files.in_lab(server.endpoint)} is {'back' if up else 'removed'}"
+                    goal = f"{self.files.in_lab(server.endpoint)} is {'in service' if up else 'removed'}"
                     self.context.await_servers(goal, service, [server], up=up)
                     endpoints.add(server.endpoint)
         return self.expected.server_subjects(endpoints, up=up)
 
     def _expect_of_all(self, subjects: list[str], *, changed: Host, state: str, but: Host | None = None) -> None:
-        """Expect ``subjects`` of every running director ``but`` one. The director that ``changed`` also mails its ``state``."""
+        """Expect ``subjects`` from every running director except ``but``. The ``changed`` director also reports its ``state``."""
         for director in self.context.running_directors():
             if director is but:
                 continue
@@ -262,6 +263,6 @@ class FailoverSteps(Steps):
 
 
 def _yields(instance: VrrpInstance, script: VrrpScript, rival_priority: int) -> bool:
-    """Whether an instance gives up mastery when this script fails, and everything else that it tracks is up."""
+    """Whether an instance leaves the MASTER state when this script fails and all its other trackers are up."""
     standing = evaluate(instance.priority, instance.tracked, lambda source: int(source.name != script.name))
     return bool(standing.faults) or standing.priority < rival_priority

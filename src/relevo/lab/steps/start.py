@@ -1,4 +1,4 @@
-"""The first steps of the drill: the cluster starts, and its master has the virtual addresses and the table of services."""
+"""The first drill steps: start the cluster, and check the VIPs and the virtual server table on the master."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ from relevo.model import Endpoint
 
 
 class StartSteps(Steps):
-    """Steps that start the cluster, and look at it before anything fails."""
+    """Steps that start the cluster and check its initial state."""
 
     def steps(self) -> list[Step]:
-        """Return the start, and a look at each half that the files have: VRRP, and virtual servers."""
+        """Return the start step, and one check each for VRRP and for virtual servers if they are configured."""
         steps = [Step("start the servers and the directors", self.everything)]
         if self.files.instances():
-            steps.append(Step("the address is on the master", self.address_on_master))
+            steps.append(Step("check that only the master has the VIP", self.address_on_master))
         if self.files.services:
-            steps.append(Step("the table (ipvsadm -L -n)", self.table))
+            steps.append(Step("check the virtual server table (ipvsadm -L -n)", self.table))
         return steps
 
     def everything(self) -> str:
-        """Start everything; wait until one director is master of everything and every check has run."""
+        """Start all hosts; wait until one director is master of all instances and every health check has run."""
         directors, preferred = self.files.directors, self.files.preferred_master
         self.cluster.start_servers()
-        # The preferred master first: another director would be master until it is there, and mail so.
+        # Start the preferred master first. Otherwise another director would become master briefly and send an email.
         for director in sorted(directors, key=lambda director: director is not preferred):
             self.cluster.start_director(director)
         took_s = self.context.wait("a director is master", self.context.master, self.files.takeover_bound_s())
@@ -37,35 +37,36 @@ class StartSteps(Steps):
         if plane := self.cluster.snapshot(self.context.require_master()).balancer.plane:
             measured += f", data plane {plane}"
         if self.files.instances():
-            measured += f"; a master after {took_s:.1f} s"
+            measured += f"; master elected after {took_s:.1f} s"
         return "; ".join([measured, *self._left_out()])
 
     def _left_out(self) -> list[str]:
-        """Say which instances and services the drill leaves alone, and why."""
+        """List the instances and services that the drill does not test, with the reasons."""
         names_by_reason: dict[str, list[str]] = {}
         if staying := dict.fromkeys(instance.name for instance in self.files.staying_instances()):
             names_by_reason["another director is preferred"] = list(staying)
         for service in self.files.unserved_services():
             names_by_reason.setdefault(self.files.why_unserved(service), []).append(service.name)
         if self.cluster.topology.router is not None and self.files.probed_service() is None:
-            names_by_reason["no TCP service can be asked"] = ["the loss of a director"]
-        return [f"not drilled, as {reason}: {' '.join(names)}" for reason, names in names_by_reason.items()]
+            names_by_reason["there is no testable TCP service"] = ["director failure"]
+        return [f"not tested because {reason}: {' '.join(names)}" for reason, names in names_by_reason.items()]
 
     def address_on_master(self) -> str:
-        """Check that the virtual addresses are on the preferred master, and only there."""
+        """Check that the preferred master, and no other director, has the VIPs."""
         master, preferred = self.context.master(), self.files.preferred_master
         if master is not preferred:
-            raise StepFailed(f"the master is {master.name if master else 'none'}, wanted {preferred.name}")
+            raise StepFailed(f"the master is {master.name if master else 'none'}, expected {preferred.name}")
         declared = [virtual.address for instance in self.files.instances() for virtual in instance.addresses]
         addresses = [self.files.in_lab(Endpoint(address)).address for address in declared]
         for director in self.files.directors:
             present = self._addresses_of(director)
             if wrong := [address for address in addresses if (address in present) is not (director is master)]:
-                raise StepFailed(f"{', '.join(wrong)}: wrong on {director.name}")
+                state = "missing on the master" if director is master else "present on the backup"
+                raise StepFailed(f"VIP {', '.join(wrong)} is {state} {director.name}")
         return f"{', '.join(addresses)} on {master.name} ({master.address})"
 
     def _addresses_of(self, director: Host) -> set[str]:
-        """Ask a machine's kernel for its addresses; on the loopback stage, which has one kernel for all, ask its daemon."""
+        """Return a host's addresses from the kernel. On the loopback backend all hosts share them, so query the daemon."""
         if self.cluster.stage.name == "loopback":
             instances = self.cluster.snapshot(director).director.instances
             masters = (instance for instance in instances if instance.state == "MASTER")
@@ -74,7 +75,7 @@ class StartSteps(Steps):
             return {entry.get_attr("IFA_LOCAL") for entry in ip.get_addr()}
 
     def table(self) -> Detailed:
-        """Check that the table of the master has every server that is up."""
+        """Check that the master's table contains every real server that is up."""
         master = self.context.require_master()
         pools = self.cluster.snapshot(master).balancer.services
         unserved = [self.files.name_in_logs(service) for service in self.files.unserved_services()]
@@ -84,6 +85,6 @@ class StartSteps(Steps):
             if pool.name not in unserved and any(server.up and not server.in_plane for server in pool.real_servers)
         ]
         if lacking:
-            raise StepFailed(f"servers of {', '.join(lacking)} are not in the table")
+            raise StepFailed(f"real servers of {', '.join(lacking)} are up but missing from the table")
         servers = sum(len(pool.servers) for pool in pools)
-        return Detailed(f"{len(pools)} services, {servers} servers", listing_of(self.cluster.run_dir(master)))
+        return Detailed(f"{len(pools)} virtual servers, {servers} real servers", listing_of(self.cluster.run_dir(master)))

@@ -1,4 +1,4 @@
-"""The last steps of the drill: the mails and the logs of the directors must tell all that the steps before have caused."""
+"""The last drill steps: the directors' emails and logs must report every change that the earlier steps caused."""
 
 from __future__ import annotations
 
@@ -17,43 +17,43 @@ from relevo.lab.topology import Host
 DELIVERY_S: Final = 5.0
 """Seconds in which the last expected mail must arrive."""
 SURPLUS_S: Final = 0.5
-"""Seconds after that in which a surplus mail would arrive."""
+"""Additional seconds to wait for unexpected emails."""
 
 
 class RecordSteps(Steps):
-    """Steps that read what the directors have written."""
+    """Steps that check the directors' emails and logs."""
 
     def steps(self) -> list[Step]:
-        """Return the steps, which every cluster has."""
-        return [Step("every mail arrived, once and in order", self.mails), Step("every transition is in the log", self.logs)]
+        """Return the steps, which apply to every cluster."""
+        return [Step("check the email alerts", self.mails), Step("check the logs", self.logs)]
 
     def mails(self) -> str | Detailed:
-        """Check that each director mailed every transition of the drill, once and in order."""
+        """Check that each director sent an email for every transition, exactly once and in order."""
         senders = [director for director in self.files.directors if _sends_mail(director)]
         total = sum(self._check_mails(director) for director in senders)
         if not total:
-            return "no mail is configured"
+            return "no email alerts are configured"
         listed = [f"{director.name}: {subject}" for director in senders for subject in self._subjects(director)]
-        return Detailed(f"{total} mails, each once and in order", "\n".join(listed))
+        return Detailed(f"{total} emails received, each once and in the expected order", "\n".join(listed))
 
     def _check_mails(self, director: Host) -> int:
-        """Compare a director's inbox with the groups that are expected; return the number of mails."""
+        """Compare a director's inbox with the expected groups; return the number of emails."""
         groups = self.expected.mails[director.name]
         count = sum(group.total() for group in groups)
-        with contextlib.suppress(StepFailed):  # the comparison says which are missing
-            self.context.wait("the mails have arrived", lambda: len(self._predictable_subjects(director)) >= count, DELIVERY_S)
+        with contextlib.suppress(StepFailed):  # the comparison below reports the missing ones
+            self.context.wait("the emails have arrived", lambda: len(self._predictable_subjects(director)) >= count, DELIVERY_S)
         time.sleep(SURPLUS_S)
         rest = self._predictable_subjects(director)
         for group in groups:
             arrived, rest = rest[: group.total()], rest[group.total() :]
             if Counter(arrived) != group:
-                raise StepFailed(f"{director.name}: wanted {sorted(group)} next, got {arrived or 'nothing'}")
+                raise StepFailed(f"{director.name}: expected the emails {sorted(group)} next, got {arrived or 'nothing'}")
         if rest:
-            raise StepFailed(f"{director.name}: {len(rest)} surplus mails: {rest[:3]}")
+            raise StepFailed(f"{director.name}: {len(rest)} unexpected emails: {rest[:3]}")
         return count
 
     def _predictable_subjects(self, director: Host) -> list[str]:
-        router_id = self.cluster.snapshot(director).router_id  # the host's name where the file has none
+        router_id = self.cluster.snapshot(director).router_id  # defaults to the host name
         subjects = (subject.removeprefix(f"[{router_id}] ") for subject in self._subjects(director))
         return [subject for subject in subjects if self.expected.is_predictable(subject)]
 
@@ -62,7 +62,7 @@ class RecordSteps(Steps):
         return [str(make_header(decode_header(mail["Subject"] or ""))) for mail in mails]
 
     def logs(self) -> str:
-        """Check that the directors logged the transitions in keepalived's words."""
+        """Check that the directors logged the transitions with keepalived's messages."""
         of_masters = [rf"\({re.escape(instance.name)}\) Entering MASTER STATE" for instance in self.files.instances()]
         of_all = []
         for service in self.files.drilled_services():
@@ -72,10 +72,10 @@ class RecordSteps(Steps):
         for director in self.files.directors:
             was_master = director.name in self.expected.were_master
             count += self._count_lines(director, of_masters + of_all if was_master else of_all)
-        return f"{count} lines of {len(of_masters) + len(of_all)} kinds"
+        return f"all {len(of_masters) + len(of_all)} expected messages found ({count} lines)"
 
     def _count_lines(self, director: Host, patterns: list[str]) -> int:
-        """Return how many lines of a director's log match; ``StepFailed`` for a pattern that none matches, or a traceback."""
+        """Count the matching lines in a director's log. Raise ``StepFailed`` on a traceback or a pattern without a match."""
         log = self.cluster.log_text(director)
         if "Traceback" in log:
             raise StepFailed(f"{director.name} logged a traceback")
