@@ -1,10 +1,10 @@
 """Builds a ``Cluster`` from the configurations of its nodes, in three steps.
 
-1. Remove from each configuration what is not simulated.
-2. Match the instances of different nodes into virtual routers, and refuse nodes that share none.
-3. Give each node its links and own addresses (``wiring``).
+1. Remove the settings that are not simulated from each configuration.
+2. Group the instances of different nodes into virtual routers, and reject nodes that share none.
+3. Assign links and local addresses to each node (``wire``).
 
-Whatever is assumed on the way must be told to the user: ``survey.not_known`` lists it.
+Every assumption made here must be reported to the user in ``worst_case.not_known``.
 """
 
 from __future__ import annotations
@@ -23,13 +23,14 @@ from relevo.node.vrrp.inputs import World
 from relevo.node.vrrp.links import links_to_observe
 from relevo.sim.cluster import Cluster, Node, Port, VirtualRouter
 
-_NEVER_S: Final = 1e12  # longer than any history
+_NEVER_S: Final = 1e12  # longer than any scenario
 
 
 def cluster_of(files: Mapping[str, Configuration]) -> Cluster:
-    """Return the cluster of these configurations, by node; ``ConfigurationError`` if they do not form one."""
+    """Return the cluster for these configurations, keyed by node name. Raise ``ConfigurationError`` if they do not form one."""
     if len(files) < 2:
-        raise ConfigurationError("one node is no cluster", hint="name the file of each node; relevo pair FILE prints the other")
+        hint = "give one file per node; relevo pair FILE prints the configuration of the second node"
+        raise ConfigurationError("a cluster needs at least two nodes", hint=hint)
     files = {node: _simulated_part(configuration) for node, configuration in files.items()}
     routers = _shared_routers(files)
     _refuse_outsiders(files, routers)
@@ -38,13 +39,13 @@ def cluster_of(files: Mapping[str, Configuration]) -> Cluster:
 
 
 def _simulated_part(configuration: Configuration) -> Configuration:
-    """Remove routes, rules and virtual servers, and replace the key files, which are on the real nodes, by one key for all."""
+    """Remove routes, rules and virtual servers. Replace the key files, which exist only on the real nodes, by one shared key."""
     configuration = configuration.with_advert_keys(dict.fromkeys(configuration.advert_key_files(), bytes(MIN_KEY)))
     return replace(
         configuration,
         vrrp_instances=tuple(replace(instance, routes=(), rules=()) for instance in configuration.vrrp_instances),
         static=StaticNetwork(addresses=configuration.static.addresses),
-        # BFD sessions stay silent: events set their verdicts, like those of any other tracker.
+        # BFD sessions send nothing: events set their status, as for any other tracker.
         bfd_sessions=tuple(replace(session, passive=True, idle_tx_s=_NEVER_S) for session in configuration.bfd_sessions),
         virtual_servers=(),
     )
@@ -60,7 +61,7 @@ def _shared_routers(files: Mapping[str, Configuration]) -> tuple[VirtualRouter, 
                     router.instances[node] = instance
                     break
             else:
-                # A segment is named after the first link on it: eth0 of one node may be ens3 of the next.
+                # A segment is named after its first link, as the nodes may use different interface names (eth0, ens3).
                 on_same_link = routers_on(node, instance.interface, routers)
                 segment = on_same_link[0].segment if on_same_link else instance.interface
                 address = instance.addresses[0].address if instance.addresses else ""
@@ -69,7 +70,7 @@ def _shared_routers(files: Mapping[str, Configuration]) -> tuple[VirtualRouter, 
 
 
 def _belongs(instance: VrrpInstance, router: VirtualRouter) -> bool:
-    """Match by virtual address where there is one: a mistyped ``virtual_router_id`` must show up as two masters."""
+    """Match by VIP if there is one, so that a mistyped ``virtual_router_id`` shows up as a split brain."""
     if router.address:
         return any(virtual.address == router.address for virtual in instance.addresses)
     router_ids = {member.virtual_router_id for member in router.instances.values()}
@@ -77,19 +78,19 @@ def _belongs(instance: VrrpInstance, router: VirtualRouter) -> bool:
 
 
 def _refuse_outsiders(files: Mapping[str, Configuration], routers: tuple[VirtualRouter, ...]) -> None:
-    # Files without VRRP first: such a file leaves its partner without a shared router too, and the partner is not at fault.
+    # Report files without VRRP first. Their peer has no shared router either, but is not the cause.
     for node, configuration in files.items():
         if not configuration.vrrp_instances:
             message = f"{node} has no vrrp_instance"
-            raise ConfigurationError(message, hint="only VRRP is simulated; relevo lab drill tries the rest")
+            raise ConfigurationError(message, hint="only VRRP is simulated; use relevo lab drill to test the rest")
     for node in files:
         if not any(node in router.instances for router in routers):
-            message = f"{node} shares no virtual address with another file: they are no cluster"
-            raise ConfigurationError(message, hint="relevo pair FILE OTHER says what differs")
+            message = f"{node} shares no VIP with any other file, so the files do not form a cluster"
+            raise ConfigurationError(message, hint="run relevo pair FILE OTHER to list the differences")
 
 
 def _with_gateways_as_witnesses(node: Node) -> Node:
-    """Replace the declared witnesses by the node's gateways: no other simulated host but a director would answer."""
+    """Replace the configured witnesses by the node's gateways, which are the only simulated hosts besides the directors."""
     file = node.configuration
     if not file.directors.witnesses:
         return node
@@ -98,10 +99,10 @@ def _with_gateways_as_witnesses(node: Node) -> Node:
     return replace(node, configuration=replace(file, global_defs=global_defs))
 
 
-# Gives each simulated node its links and own addresses, of which a configuration says little.
+# Links and local addresses of the simulated nodes, which a configuration specifies only in part.
 #
-# A link gets the addresses that the files reveal: ``unicast_src_ip``, the ``unicast_peer`` of other nodes, ``directors``. It also
-# gets made-up ones, from the ranges for tests and documents (RFC 2544, RFC 3849). The second node has on the first segment:
+# A link gets the addresses that the files contain: ``unicast_src_ip``, the ``unicast_peer`` of other nodes, and ``directors``. It
+# also gets generated addresses from the benchmarking and documentation ranges (RFC 2544, RFC 3849). Second node, first segment:
 #
 #     198.18.0.2/24   fe80::1:2/64   2001:db8:1::2/64      and the gateway 198.18.0.254
 
@@ -110,17 +111,17 @@ _BEATS_LINK: Final = "directors"  # also the name of its segment
 
 
 def wire(files: Mapping[str, Configuration], routers: Collection[VirtualRouter]) -> dict[str, Node]:
-    """Return the nodes with their ports; ``ConfigurationError`` if an instance has no link."""
+    """Return the nodes with their links. Raise ``ConfigurationError`` if an instance has no interface."""
     nodes: dict[str, Node] = {}
-    taken: set[str] = set()  # a `unicast_src_ip` that was copied into several files belongs to the first
+    taken: set[str] = set()  # a `unicast_src_ip` that appears in several files belongs to the first node
     for number, (name, configuration) in enumerate(files.items(), 1):
         nodes[name] = Node(configuration, _ports(name, number, configuration, routers, taken))
         taken.update(instance.source_address for instance in configuration.vrrp_instances)
     for router in routers:
         for name, instance in router.instances.items():
             if instance.interface not in nodes[name].ports:
-                message = f"{name}: {instance.name} is on no interface of the machine: its network is not known"
-                raise ConfigurationError(message, hint="write the interface that its adverts use")
+                message = f"{name}: cannot determine the network of {instance.name}: it has no host interface"
+                raise ConfigurationError(message, hint="set interface to the one that carries its adverts")
     _assign_directors(nodes.values())
     return nodes
 
@@ -131,14 +132,14 @@ def routers_on(node: str, link: str, routers: Iterable[VirtualRouter]) -> list[V
 
 
 def _ports(node: str, number: int, file: Configuration, routers: Collection[VirtualRouter], taken: set[str]) -> dict[str, Port]:
-    """Return a port for each link that a node's file names. ``number`` is the host part of its made-up addresses."""
+    """Return a ``Port`` for each link in a node's file. ``number`` is the host part of its generated addresses."""
     links = sorted(link for link, is_virtual in links_to_observe(file, World()).items() if not is_virtual)
     segments = sorted({router.segment for router in routers})
     ports = {}
     for position, link in enumerate(links):
         on_link = routers_on(node, link, routers)
         segment = on_link[0].segment if on_link else link
-        # Subnets are numbered by segment, because the links of two nodes on one cable need not sort alike.
+        # Number the subnets by segment, because two nodes' links on one segment may sort differently.
         subnet = segments.index(segment) if on_link else len(segments) + position
         known = [instance.source_address for instance in file.vrrp_instances if instance.interface == link]
         known += [_addresses_from_peers(router).get(node, "") for router in on_link]
@@ -149,14 +150,14 @@ def _ports(node: str, number: int, file: Configuration, routers: Collection[Virt
 
 
 def _addresses_from_peers(router: VirtualRouter) -> dict[str, str]:
-    """Return the addresses of nodes without ``unicast_src_ip``, as far as the lists of ``unicast_peer`` reveal them."""
+    """Return the addresses of nodes without ``unicast_src_ip``, as far as they can be derived from ``unicast_peer``."""
     sources = {instance.source_address for instance in router.instances.values()}
     peers = dict.fromkeys(peer for instance in router.instances.values() for peer in instance.unicast_peers)
     free = [peer for peer in peers if peer not in sources]
     addresses = {}
     for node, instance in router.instances.items():
         if free and not instance.source_address:
-            # A node is the peer that its own file omits. If the file lists all nodes, the order of the files decides.
+            # A node's address is the peer that its own file omits. If the file lists all nodes, use the order of the files.
             omitted = [peer for peer in free if peer not in instance.unicast_peers]
             addresses[node] = (omitted or free)[0]
             free.remove(addresses[node])
@@ -164,7 +165,7 @@ def _addresses_from_peers(router: VirtualRouter) -> dict[str, str]:
 
 
 def _assign_directors(nodes: Collection[Node]) -> None:
-    """Give each node an address of ``directors``, unless it has one. Every file lists all, so the order of the files decides."""
+    """Give each node an address from ``directors`` unless it has one. Every file lists all, so assign them in file order."""
     taken = {address for node in nodes for port in node.ports.values() for address, _ in port.addresses}
     for node in nodes:
         free = [address for address in node.configuration.directors.addresses if address not in taken]
@@ -176,7 +177,7 @@ def _assign_directors(nodes: Collection[Node]) -> None:
 
 
 def _link_for(address: str, configuration: Configuration) -> str:
-    """Return the link with a virtual address in the network of ``address``, else a link for beats alone."""
+    """Return the link that has a VIP in the subnet of ``address``, or else a dedicated heartbeat link."""
     network = ip_network(_with_length(address), strict=False)
     for instance in configuration.vrrp_instances:
         if any(ip_address(virtual.address) in network for virtual in instance.addresses):
@@ -185,5 +186,5 @@ def _link_for(address: str, configuration: Configuration) -> str:
 
 
 def _with_length(address: str) -> tuple[str, int]:
-    """Add the usual prefix length: files name own addresses without one."""
+    """Add the usual prefix length, as the files give local addresses without one."""
     return address, 64 if ":" in address else 24

@@ -1,10 +1,10 @@
-"""The description of a simulated cluster: its nodes with their links, and the virtual routers that they share.
+"""Describes a simulated cluster: its nodes with their links, and the virtual routers that they share.
 
-``assembly.cluster_of`` builds it from one configuration for each node, and a ``Stage`` runs it on simulated hosts:
+``cluster_of`` builds it from one configuration per node, and a ``Stage`` runs it on simulated hosts:
 
     cluster = cluster_of({"lb1": first, "lb2": second})
     cluster.routers[0].instances["lb2"]   # lb2's instance of the first virtual router
-    cluster.nodes["lb2"].ports["eth0"]    # the segment of that link, and lb2's own addresses on it
+    cluster.nodes["lb2"].ports["eth0"]    # the segment of that link, and lb2's local addresses on it
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from relevo.node.vrrp.tracker_values import SourceKey, declared_sources
 
 
 class Cluster(msgspec.Struct, frozen=True):
-    """Nodes by name, and the virtual routers that at least two of them have."""
+    """Nodes by name, and the virtual routers that at least two of them share."""
 
     nodes: dict[str, Node]
     routers: tuple[VirtualRouter, ...]
@@ -31,7 +31,7 @@ class Cluster(msgspec.Struct, frozen=True):
         return next((router for router in on_node if router.instances[node].name == instance), None)
 
     def nodes_by_address(self) -> dict[str, str]:
-        """Return the name of the node for each own address."""
+        """Map each local address to the name of its node."""
         ports = [(name, port) for name, node in self.nodes.items() for port in node.ports.values()]
         return {address: name for name, port in ports for address, _ in port.addresses}
 
@@ -41,7 +41,7 @@ class VirtualRouter(msgspec.Struct, frozen=True):
 
     name: str
     segment: str
-    address: str  # a virtual address that all instances have; empty if they have none
+    address: str  # a VIP that all instances have; empty if they have none
     instances: dict[str, VrrpInstance]
 
 
@@ -49,8 +49,8 @@ class Port(msgspec.Struct, frozen=True):
     """A link of a node, plugged into a LAN segment."""
 
     segment: str
-    addresses: tuple[tuple[str, int], ...]  # the node's own, each with its prefix length
-    gateway: str = ""  # the default gateway, which answers ARP; a link for beats alone has none
+    addresses: tuple[tuple[str, int], ...]  # local addresses with their prefix lengths
+    gateway: str = ""  # the default gateway, which answers ARP; a dedicated heartbeat link has none
 
 
 class Node(msgspec.Struct, frozen=True):
@@ -60,7 +60,7 @@ class Node(msgspec.Struct, frozen=True):
     ports: dict[str, Port]
 
     def link_of_beats(self) -> str:
-        """Return the link whose address is listed in ``directors``, and so carries the beats; empty if there is none."""
+        """Return the link that carries the heartbeats, whose address is listed in ``directors``; empty if there is none."""
         for link, port in self.ports.items():
             if any(address in self.configuration.directors.addresses for address, _ in port.addresses):
                 return link
@@ -71,7 +71,7 @@ class Node(msgspec.Struct, frozen=True):
         return {f"{kind} {name}": (kind, name) for kind, name in sorted(declared_sources(self.configuration))}
 
     def tracker_value(self, tracker: SourceKey, *, fails: bool) -> int:
-        """Return the value, 0 or 1, that a tracker reports while it fails, or while all is well."""
+        """Return the value, 0 or 1, that a tracker reports while it is failing or healthy."""
         zero_is_well = tracker[0] is TrackerKind.FILE  # the other kinds report 1 for "up"
         uses = (use for instance in self.configuration.vrrp_instances for use in instance.tracked)
         if any((use.kind, use.name) == tracker and use.reverse and not use.weight for use in uses):

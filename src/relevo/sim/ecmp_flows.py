@@ -9,7 +9,7 @@ Linux does (net/ipv4/fib_semantics.c, "hash-threshold"), so the loss of one dire
     four directors    |---0----|---1----|---2----|---3----|
     without 1         |-----0-----|-----2-----|-----3-----|
 
-A moved connection breaks if the new director's table gives it another server, unless synchronisation has already brought it
+A moved connection breaks if the new director's table gives it another server, unless connection sync has already replicated it
 there.
 """
 
@@ -27,7 +27,7 @@ from relevo.schedulers import maglev
 CLIENTS: Final = 1 << 18
 """The number of distinct clients. The hash of each is computed once."""
 SYNC_S: Final = 1.0
-"""Seconds after which a connection is known to the other directors."""
+"""Seconds until a connection has been synchronised to the other directors."""
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -40,21 +40,21 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct):
-    """Counts of connections, by the name of the event. Connections whose own server fails are not counted."""
+    """Connection counts by event name. Connections whose own server fails are not counted."""
 
     flows: int = 0
     crossings: Counter[str] = msgspec.field(default_factory=Counter)
-    """Open at the event."""
+    """Connections that were open at the event."""
     moved: Counter[str] = msgspec.field(default_factory=Counter)
-    """Moved to another director."""
+    """Connections that moved to another director."""
     broken: Counter[str] = msgspec.field(default_factory=Counter)
-    """Sent to another server, without synchronisation."""
+    """Connections that reach a different server, without connection sync."""
     broken_synced: Counter[str] = msgspec.field(default_factory=Counter)
-    """The same with synchronisation."""
+    """Connections that reach a different server, with connection sync."""
 
 
 class Fabric:
-    """A service with ``servers`` servers, whose table all directors have."""
+    """A service with ``servers`` servers. All directors have the same Maglev table."""
 
     def __init__(self, servers: int, size: int = maglev.DEFAULT_SIZE) -> None:
         endpoints = [((10 << 24) + number + 1, 80) for number in range(servers)]  # 10.0.0.1:80 and so on
@@ -74,7 +74,7 @@ class Fabric:
 
 
 def run(fabric: Fabric, events: Sequence[Event], flows: int, duration_s: float, seed: int) -> Outcome:
-    """Open ``flows`` connections at random times, with a mean length of ``duration_s``; return what became of them.
+    """Open ``flows`` connections at random times, with a mean length of ``duration_s``; return their counts.
 
     The first event is the initial state. The same ``seed`` gives the same connections.
     """
@@ -83,7 +83,7 @@ def run(fabric: Fabric, events: Sequence[Event], flows: int, duration_s: float, 
     for _ in range(flows):
         opened = draw.uniform(begin, end)
         closed = opened + draw.expovariate(1 / duration_s)
-        router_hash, client = draw.random(), draw.randrange(CLIENTS)  # the router's hash is not that of the table
+        router_hash, client = draw.random(), draw.randrange(CLIENTS)  # the router's hash is independent of the table's
         present = next(event for event in reversed(events) if event.at <= opened)
         director = _director(present, router_hash)
         server = fabric.server_of(client, present.down)
@@ -95,7 +95,7 @@ def run(fabric: Fabric, events: Sequence[Event], flows: int, duration_s: float, 
             outcome.crossings[event.what] += 1
             previous, director = director, _director(event, router_hash)
             if director == previous:
-                continue  # that director has it in its connection table
+                continue  # the director has it in its connection table
             outcome.moved[event.what] += 1
             if fabric.server_of(client, event.down) != server:
                 outcome.broken[event.what] += 1

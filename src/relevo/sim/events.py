@@ -1,4 +1,4 @@
-"""What happens to a cluster. An event is a trouble with its repair, so any part of a series is a series too."""
+"""Faults that can be injected into a cluster. An event includes its repair, so any subset of a scenario is a valid scenario."""
 
 from __future__ import annotations
 
@@ -9,58 +9,58 @@ import msgspec
 
 
 class Trouble(enum.StrEnum):
-    """Kinds of events. The values are names in JSON; they do not change."""
+    """Kinds of faults. The values appear in JSON and must not change."""
 
     CRASH = "crash"
-    """The machine loses power, and boots without the virtual addresses."""
+    """The host loses power, and reboots without its VIPs."""
     KILL = "kill"
-    """Every process of the daemon is killed: the addresses stay."""
+    """Every process of the daemon is killed; the VIPs stay on the host."""
     STOP = "stop"
-    """The daemon is asked to end, and gives its addresses up."""
+    """The daemon is stopped gracefully and releases its VIPs."""
     PAUSE = "pause"
-    """The machine stands still while its clock goes on. Packets to it are lost."""
+    """The host is paused while its clock keeps running. Packets sent to it are lost."""
     RELOAD = "reload"
-    """Of the same file."""
+    """The unchanged configuration is reloaded."""
     EDIT = "edit"
-    """A reload gives every instance the priority ``amount``; a second one undoes that."""
+    """A reload sets the priority of every instance to ``amount``; a second reload reverts that."""
     HAND_OVER = "hand_over"
     """``relevo failover``, and ``--back`` at the end."""
     CHECK_FAILS = "check_fails"
-    """The verdict of a tracker changes."""
+    """A tracker fails."""
     CLOCK = "clock"
-    """The wall clock is set by ``amount`` seconds."""
+    """The wall clock is stepped by ``amount`` seconds."""
     ADDRESS_REMOVED = "address_removed"
-    """Another program takes a virtual address off its link."""
+    """Another program removes a VIP from its link."""
     ADDRESS_CLAIMED = "address_claimed"
-    """A host that is no director announces a virtual address once. ``node`` is the one on whose link it is."""
+    """A host outside the cluster sends one gratuitous ARP for a VIP, on a segment of ``node``."""
     LINK_DOWN = "link_down"
-    """A link loses its carrier, and the node is told so."""
+    """A link loses its carrier, and the node is notified."""
     CUT = "cut"
-    """Nothing passes a link, which keeps its carrier."""
+    """A link drops all packets but keeps its carrier."""
     CUT_IN = "cut_in"
     CUT_OUT = "cut_out"
-    """The same in one direction."""
+    """A link drops all incoming, or all outgoing, packets."""
     FILTER = "filter"
-    """Adverts are dropped on a link in both directions; all else passes."""
+    """A link drops adverts in both directions; other traffic passes."""
     LOSS = "loss"
-    """The fraction ``amount`` of what a link sends is lost."""
+    """A link drops the fraction ``amount`` of its outgoing packets."""
     DELAY = "delay"
-    """What a link sends is ``amount`` seconds late."""
+    """A link delays its outgoing packets by ``amount`` seconds."""
     DUPLICATES = "duplicates"
 
 
 OF_DAEMON: Final = frozenset(
     (Trouble.CRASH, Trouble.KILL, Trouble.STOP, Trouble.PAUSE, Trouble.RELOAD, Trouble.EDIT, Trouble.HAND_OVER)
 )
-"""A node has one of these at a time."""
+"""Faults of the daemon. A node has at most one at a time."""
 OF_PACKETS: Final = frozenset(
     (Trouble.CUT, Trouble.CUT_IN, Trouble.CUT_OUT, Trouble.FILTER, Trouble.LOSS, Trouble.DELAY, Trouble.DUPLICATES)
 )
-"""Their subject is a link, and its node is not told of them."""
+"""Faults of a link that are not reported to its node."""
 
 
 class Words(NamedTuple):
-    """What people read of a trouble. The last two follow the name of its node, and may name ``subject`` and ``amount``."""
+    """Texts for a fault. ``beginning`` and ``end`` follow the node name, and may refer to ``subject`` and ``amount``."""
 
     in_general: str
     beginning: str
@@ -68,30 +68,30 @@ class Words(NamedTuple):
 
 
 WORDS: Final = {
-    Trouble.CRASH: Words("a machine crashes", "crashes", "has booted"),
-    Trouble.KILL: Words("a daemon is killed", "its daemon is killed, and the addresses stay", "its daemon starts"),
-    Trouble.STOP: Words("a daemon is stopped", "its daemon is stopped", "its daemon starts"),
-    Trouble.PAUSE: Words("a machine stands still", "stands still", "goes on"),
-    Trouble.RELOAD: Words("a reload", "reloads its file", ""),
-    Trouble.EDIT: Words("another priority", "reloads with priority {amount:g}", "reloads with its former priority"),
-    Trouble.HAND_OVER: Words("relevo failover", "relevo failover", "relevo failover --back"),
-    Trouble.CHECK_FAILS: Words("a tracker fails", "{subject} fails", "{subject} is well again"),
-    Trouble.CLOCK: Words("a clock is set", "its clock is set by {amount:+g} s", "its clock is right again"),
-    Trouble.ADDRESS_REMOVED: Words("an address is removed", "another program removes {subject}", ""),
-    Trouble.ADDRESS_CLAIMED: Words("a stranger claims an address", "a stranger beside it announces {subject}", ""),
-    Trouble.LINK_DOWN: Words("a cable is pulled", "{subject} goes down", "{subject} is up again"),
-    Trouble.CUT: Words("a link is dead, with carrier", "nothing passes {subject}", "{subject} works again"),
-    Trouble.CUT_IN: Words("a link receives nothing", "{subject} receives nothing", "{subject} receives again"),
-    Trouble.CUT_OUT: Words("a link sends nothing", "{subject} sends nothing", "{subject} sends again"),
-    Trouble.FILTER: Words("a firewall drops VRRP", "VRRP is dropped on {subject}", "VRRP passes {subject} again"),
-    Trouble.LOSS: Words("packets are lost", "{subject} loses {amount:.0%} of its packets", "{subject} loses no more packets"),
-    Trouble.DELAY: Words("packets are late", "{subject} sends {amount:g} s late", "{subject} sends in time again"),
-    Trouble.DUPLICATES: Words("packets come twice", "{subject} sends packets twice", "{subject} sends packets once again"),
+    Trouble.CRASH: Words("a host crashes", "host crashes", "host has rebooted"),
+    Trouble.KILL: Words("a daemon is killed", "daemon is killed, VIPs remain", "daemon starts"),
+    Trouble.STOP: Words("a daemon is stopped", "daemon is stopped", "daemon starts"),
+    Trouble.PAUSE: Words("a host is paused", "host is paused", "host resumes"),
+    Trouble.RELOAD: Words("a daemon reloads", "configuration is reloaded", ""),
+    Trouble.EDIT: Words("a priority changes", "reloads with priority {amount:g}", "reloads with its previous priority"),
+    Trouble.HAND_OVER: Words("relevo failover is run", "relevo failover", "relevo failover --back"),
+    Trouble.CHECK_FAILS: Words("a tracker fails", "{subject} fails", "{subject} recovers"),
+    Trouble.CLOCK: Words("a clock is stepped", "clock is stepped by {amount:+g} s", "clock is corrected"),
+    Trouble.ADDRESS_REMOVED: Words("a VIP is removed", "another program removes {subject}", ""),
+    Trouble.ADDRESS_CLAIMED: Words("another host claims a VIP", "another host on its LAN announces {subject}", ""),
+    Trouble.LINK_DOWN: Words("a link goes down", "{subject} goes down", "{subject} is up again"),
+    Trouble.CUT: Words("a link drops all packets", "{subject} drops all packets, with carrier", "{subject} works again"),
+    Trouble.CUT_IN: Words("a link cannot receive", "{subject} drops incoming packets", "{subject} receives again"),
+    Trouble.CUT_OUT: Words("a link cannot send", "{subject} drops outgoing packets", "{subject} sends again"),
+    Trouble.FILTER: Words("a firewall drops VRRP", "VRRP is blocked on {subject}", "VRRP is unblocked on {subject}"),
+    Trouble.LOSS: Words("packets are lost", "{subject} loses {amount:.0%} of its packets", "{subject} stops losing packets"),
+    Trouble.DELAY: Words("packets are delayed", "{subject} delays packets by {amount:g} s", "{subject} stops delaying packets"),
+    Trouble.DUPLICATES: Words("packets are duplicated", "{subject} duplicates packets", "{subject} stops duplicating packets"),
 }
 
 
 class Event(msgspec.Struct, frozen=True):
-    """A trouble of ``node`` from the second ``at`` on. ``subject`` is a link, a tracker or a virtual address."""
+    """A fault on ``node`` that starts at second ``at``. ``subject`` is a link, a tracker or a VIP."""
 
     at: float
     trouble: Trouble
@@ -101,6 +101,6 @@ class Event(msgspec.Struct, frozen=True):
     amount: float = 0.0
 
     def words(self, *, begins: bool) -> str:
-        """Return what happens to the node at the beginning or at the end; nothing for the end of what takes no time."""
+        """Return the text for the start or the end of the event. An instantaneous event has no text for its end."""
         words = WORDS[self.trouble]
         return (words.beginning if begins else words.end).format(subject=self.subject, amount=self.amount)

@@ -1,4 +1,4 @@
-"""A cluster on simulated hosts. A ``Stage`` makes events happen to it, and tells the facts by which it is judged.
+"""Runs a cluster on simulated hosts. A ``Stage`` injects faults and provides the ground truth for the invariant checker.
 
     stage = Stage(cluster, seed)
     for host in stage.hosts.values():
@@ -7,8 +7,8 @@
     stage.simulation.run(until=10.0)
     stage.masters(cluster.routers[0])                        # ["lb2"]
 
-A trouble acts on a node's daemon, on its host, or on the packets of one link; a new trouble needs a case in the method for its
-place. Facts about who reaches whom come from cables and segments, never from what a director believes.
+A fault affects a node's daemon, its host, or the packets on one link; a new kind needs a case in the corresponding method.
+Reachability is derived from cables and segments, never from the state of a VRRP engine.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ from relevo.sim.kernel import Kernel
 from relevo.sim.lan import NEIGHBOURS, Simulation
 
 EPOCH_S: Final = 1.8e9
-"""What wall clocks show at the start: signed packets carry the time."""
+"""Initial wall-clock time. Authenticated packets carry a timestamp."""
 STRANGER: Final = "stranger"
-"""The host that is no director, and claims an address."""
+"""Name of the host outside the cluster that claims a VIP."""
 
 
 class Stage:
-    """The hosts of a cluster, not started yet. ``troubles`` are the events that have begun and are not over."""
+    """The hosts of a cluster, not yet started. ``troubles`` lists the active faults."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
         self.cluster = cluster
         self.simulation = Simulation(seed)
         self.hosts = {name: Host(name, self.simulation) for name in cluster.nodes}
         self.troubles: list[Event] = []
-        self._stranger = Host(STRANGER, Simulation())  # it only ever sends
-        self._moving: set[tuple[str, str]] = set()  # node and virtual address, unless that is the node's own address too
+        self._stranger = Host(STRANGER, Simulation())  # it only sends
+        self._moving: set[tuple[str, str]] = set()  # (node, VIP), unless the VIP is also a local address of the node
         for name, host in self.hosts.items():
             node = cluster.nodes[name]
             host.clock_s = EPOCH_S
@@ -57,14 +57,14 @@ class Stage:
     # -- events ------------------------------------------------------------------------------------------------
 
     def start(self, host: Host, *, booted: bool = True) -> None:
-        """Start a daemon. It is in sync at once, as no connections are simulated."""
+        """Start a daemon. It is synchronised at once, as connections are not simulated."""
         configuration = self.cluster.nodes[host.name].configuration
-        uptime_s = 0.0 if booted else math.inf  # `vrrp_delay_after_boot` holds after a boot only
+        uptime_s = 0.0 if booted else math.inf  # `vrrp_delay_after_boot` applies only after a boot
         host.start(configuration, hold_s=startup_hold_s(configuration, uptime_s))
         host.observe_source(Synced(synced=True))
 
     def act(self, event: Event, *, begins: bool) -> None:
-        """Let a trouble begin or end."""
+        """Start or end a fault."""
         if begins:
             self.troubles.append(event)
         else:
@@ -87,7 +87,7 @@ class Stage:
             case Trouble.STOP, True:
                 host.stop()
             case Trouble.CRASH | Trouble.KILL | Trouble.STOP, False:
-                host.stop()  # a daemon that still waits for its successor has to end first
+                host.stop()  # a daemon that is still waiting for the new master must exit first
                 self.start(host, booted=event.trouble is Trouble.CRASH)
             case Trouble.PAUSE, True:
                 host.paused_at = self.simulation.now
@@ -138,7 +138,7 @@ class Stage:
             affected_nodes.discard(event.node)
 
     def _reset_network(self, host: Host) -> None:
-        """Give a host the links and addresses that it has after a boot. A cable that is pulled stays pulled."""
+        """Give a host the links and addresses that it has after a boot. A link that is down stays down."""
         host.kernel = Kernel()
         pulled = [event.subject for event in self.troubles if (event.trouble, event.node) == (Trouble.LINK_DOWN, host.name)]
         for name, port in self.cluster.nodes[host.name].ports.items():
@@ -150,14 +150,14 @@ class Stage:
             for address, prefix_length in port.addresses:
                 host.kernel.add(SetAddress(link.index, address, prefix_length))
 
-    # -- facts -------------------------------------------------------------------------------------------------
+    # -- ground truth ------------------------------------------------------------------------------------------
 
     def has_trouble(self, node: str, *kinds: Trouble) -> bool:
-        """Whether a node has one of these troubles now."""
+        """Whether a node has an active fault of one of these kinds."""
         return any(event.node == node and event.trouble in kinds for event in self.troubles)
 
     def director(self, node: str) -> Director | None:
-        """Return a node's director; ``None`` while its daemon does not run, or stands still."""
+        """Return a node's VRRP engine; ``None`` while its daemon is not running or is paused."""
         host = self.hosts[node]
         if host.director is None or host.director.finished or host.paused_at is not None:
             return None
@@ -169,7 +169,7 @@ class Stage:
         return None if director is None else director.routers[router.instances[node].name].machine
 
     def masters(self, router: VirtualRouter) -> list[str]:
-        """Return the nodes whose machines claim a router's addresses."""
+        """Return the nodes whose state machines claim a router's VIPs."""
         return [node for node in router.instances if self._claims(node, router)]
 
     def _claims(self, node: str, router: VirtualRouter) -> bool:
@@ -177,7 +177,7 @@ class Stage:
         return machine is not None and machine.has_addresses
 
     def holds(self, node: str, router: VirtualRouter) -> bool:
-        """Whether a node has a router's address. Where that tells nothing, because it is the node's own, its state counts."""
+        """Whether a node has a router's VIP. If the VIP is also its local address, its VRRP state decides."""
         if (node, router.address) in self._moving:
             return self.hosts[node].has(router.address)
         return self._claims(node, router)
@@ -187,12 +187,12 @@ class Stage:
         return self.hosts[node].kernel.links[router.instances[node].interface].up
 
     def has_clients(self, node: str, router: VirtualRouter) -> bool:
-        """Whether packets pass between a node and the clients of a router, both ways."""
+        """Whether packets pass in both directions between a node and the clients of a router."""
         lan = self.simulation.segment(router.segment)
         return self.is_plugged(node, router) and lan.joins(node, NEIGHBOURS) and lan.joins(NEIGHBOURS, node)
 
     def reaches(self, sender: str, receiver: str, router: VirtualRouter, *, surely: bool) -> bool:
-        """Whether adverts of one node get to another; ``surely``: all of them, and they are not refused for their time."""
+        """Whether adverts from one node reach another. With ``surely``, none may be lost or rejected for its timestamp."""
         lan = self.simulation.segment(router.segment)
         if not (self.is_plugged(sender, router) and self.is_plugged(receiver, router) and lan.carries_adverts(sender, receiver)):
             return False
@@ -203,7 +203,7 @@ class Stage:
         return not may_be_refused and not lan.losses.get(sender)
 
     def beats_reach(self, sender: str, receiver: str, *, surely: bool) -> bool:
-        """Whether beats of one node get to another; ``surely``: all of them."""
+        """Whether heartbeats from one node reach another. With ``surely``, none may be lost."""
         links = {node: self.cluster.nodes[node].link_of_beats() for node in (sender, receiver)}
         if not all(link and self.hosts[node].kernel.links[link].up for node, link in links.items()):
             return False
@@ -211,7 +211,7 @@ class Stage:
         return lan.joins(sender, receiver) and not (surely and lan.losses.get(sender))
 
     def is_candidate(self, node: str, router: VirtualRouter) -> bool:
-        """Whether a node could be master. The state FAULT excuses it only while a trouble explains that state."""
+        """Whether a node could be master. The FAULT state rules that out only while an injected fault explains it."""
         machine = self.machine(node, router)
         if machine is None or self.has_trouble(node, Trouble.STOP):
             return False
@@ -221,7 +221,7 @@ class Stage:
         return machine.state is not State.FAULT or not self.has_trouble(node, *causes)
 
     def group(self, node: str, router: VirtualRouter) -> list[VirtualRouter]:
-        """Return the routers that fail over together with one on a node, itself too."""
+        """Return the routers in the same sync group on a node, including ``router`` itself."""
         name = router.instances[node].name
         groups = self.cluster.nodes[node].configuration.sync_groups
         members = next((group.members for group in groups if name in group.members), (name,))
@@ -229,14 +229,14 @@ class Stage:
 
 
 def _run_failover(host: Host, configuration: Configuration, *, back: bool) -> None:
-    """Run ``relevo failover`` for every instance. Without ``--back`` the command refuses an instance that is not master."""
+    """Run ``relevo failover`` for every instance. Without ``--back`` the command rejects an instance that is not master."""
     for instance in configuration.vrrp_instances:
         if back or (host.director and host.director.routers[instance.name].machine.state is State.MASTER):
             host.observe_source(HandOverRequested(instance.name, back=back))
 
 
 def _with_priority(configuration: Configuration, priority: int) -> Configuration:
-    """Give every instance a priority, except the owner of an address."""
+    """Set the priority of every instance, except address owners."""
     instances = tuple(
         instance if instance.priority == PRIORITY_OWNER else replace(instance, priority=priority)
         for instance in configuration.vrrp_instances
@@ -245,7 +245,7 @@ def _with_priority(configuration: Configuration, priority: int) -> Configuration
 
 
 def _remove_address(kernel: Kernel, address: str) -> None:
-    """Take an address off every link. Its secondary addresses survive, as with ``promote_secondaries``."""
+    """Remove an address from every link. Its secondary addresses stay, as with ``promote_secondaries``."""
     for present in list(kernel.addresses):
         if present.set.address == address:
             kernel.remove(present.set, survivors=tuple(other.set for other in kernel.addresses))

@@ -1,10 +1,10 @@
-"""Random clusters, and random series of events for any cluster. A seed stands for each, on every machine.
+"""Generates random clusters, and random events for any cluster. A seed gives the same result on every host.
 
-    files = random_files(17)      # keepalived.conf of lb1, lb2 and perhaps lb3
-    cluster = random_cluster(17)  # the same compiled, with the links and own addresses of each node
+    files = random_files(17)      # keepalived.conf of lb1, lb2 and possibly lb3
+    cluster = random_cluster(17)  # those files compiled, with each node's links and local addresses
     events = random_events(cluster, 17)
 
-A value that is repeated in a ``draw.choice`` is that much more likely. Adding a draw changes what all seeds stand for.
+Repeating a value in a ``draw.choice`` increases its probability. Adding a random draw changes the result of every seed.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ from relevo.sim.cluster import Cluster
 from relevo.sim.events import OF_DAEMON, OF_PACKETS, Event, Trouble
 
 HISTORY_S: Final = 36_000.0
-"""Ten hours: the length of the history of one seed."""
+"""Length of one scenario: ten hours."""
 INCIDENTS: Final = 5
-"""In one history. An incident is one event, or several within seconds: they meet the timers that the first has started."""
+"""Incidents per scenario. An incident is one event, or several within seconds that hit the timers started by the first."""
 TROUBLE_S: Final = (0.1, 3600.0)
 LOSS_S: Final = (5.0, 30.0)
-"""How long troubles last. Loss has to meet several adverts, and none of its time can be skipped."""
+"""Ranges of fault durations. Packet loss must affect several adverts, and its time cannot be skipped."""
 _AMOUNTS: Final = {  # the values of ``Event.amount``
     Trouble.EDIT: (20, 110, 220),  # below, between and above the usual priorities
     Trouble.CLOCK: (-86_400, -3, 3, 86_400),
     Trouble.LOSS: (0.1, 0.3, 0.6),
-    Trouble.DELAY: (0.005, 0.02, 0.05),  # the judge's limits allow for the longest (``limits._ON_THE_WAY_S``)
+    Trouble.DELAY: (0.005, 0.02, 0.05),  # the invariant checker allows for the longest (``_ON_THE_WAY_S``)
 }
 _WEIGHTS: Final = {Trouble.CRASH: 3, Trouble.STOP: 2, Trouble.PAUSE: 2, Trouble.LINK_DOWN: 2, Trouble.CHECK_FAILS: 2}
-"""How much more often these are drawn than the other troubles."""
+"""Relative probabilities of these faults; all others have 1."""
 
 
 def random_events(
@@ -48,7 +48,7 @@ def random_events(
     incidents: int = INCIDENTS,
     troubles: Collection[Trouble] = tuple(Trouble),
 ) -> tuple[Event, ...]:
-    """Return events in the order of their beginnings. All are over after ``seconds``, and none overlaps one of its kind."""
+    """Return events sorted by start time. All end within ``seconds``, and none overlaps another of its kind."""
     draw = Random(f"events {seed}")  # noqa: S311 - reproducible on purpose
     possible = [trouble for trouble in Trouble if trouble in troubles]
     weights = [_WEIGHTS.get(trouble, 1) for trouble in possible]
@@ -64,7 +64,7 @@ def random_events(
 
 
 def _event(draw: Random, cluster: Cluster, trouble: Trouble, at: float, left_s: float) -> Event | None:
-    """Return an event of a random node; ``None`` if that has nothing to which this can happen."""
+    """Return an event on a random node; ``None`` if the fault does not apply to that node."""
     name = draw.choice(list(cluster.nodes))
     node, subjects = cluster.nodes[name], [""]
     if trouble in OF_PACKETS or trouble is Trouble.LINK_DOWN:
@@ -77,18 +77,18 @@ def _event(draw: Random, cluster: Cluster, trouble: Trouble, at: float, left_s: 
         return None
     least_s, most_s = (min(left_s, limit) for limit in (LOSS_S if trouble is Trouble.LOSS else TROUBLE_S))
     lasts_s = round(_any_scale(draw, least_s, most_s), 3)
-    if trouble in (Trouble.RELOAD, Trouble.ADDRESS_REMOVED, Trouble.ADDRESS_CLAIMED):  # these need no repair
+    if trouble in (Trouble.RELOAD, Trouble.ADDRESS_REMOVED, Trouble.ADDRESS_CLAIMED):  # instantaneous, no repair
         lasts_s = 0.0
     return Event(at, trouble, name, lasts_s, draw.choice(subjects), draw.choice(_AMOUNTS.get(trouble, (0,))))
 
 
 def _any_scale(draw: Random, least: float, most: float) -> float:
-    """Return a number of which every order of magnitude is as likely."""
+    """Return a log-uniformly distributed number."""
     return math.exp(draw.uniform(math.log(least), math.log(most)))
 
 
 def _clash(one: Event, other: Event) -> bool:
-    """Whether two events cannot both happen: the repair of one would end the other too."""
+    """Whether two events conflict, because the repair of one would also end the other."""
     same_kind = (one.trouble, one.subject) == (other.trouble, other.subject) or {one.trouble, other.trouble} <= OF_DAEMON
     overlap = one.at <= other.at + other.lasts_s and other.at <= one.at + one.lasts_s
     return one.node == other.node and same_kind and overlap
@@ -101,13 +101,13 @@ def random_cluster(seed: int, *, ours: bool = False, beats: bool = False) -> Clu
 
 
 def random_files(seed: int, folder: str = "/run", *, ours: bool = False, beats: bool = False) -> dict[str, str]:
-    """Return the files of two or three nodes that agree, by name. They track files in ``folder``, as in ``lb1.check``.
+    """Return consistent files for two or three nodes, by name. They track files such as ``lb1.check`` in ``folder``.
 
-    With ``ours`` the same files may also have keywords that keepalived 2.2.7 lacks; with ``beats`` they have ``directors``.
+    With ``ours`` the files may also have keywords that keepalived 2.2.7 does not support; with ``beats`` they have ``directors``.
     """
     draw = Random(f"cluster {seed}")  # noqa: S311 - reproducible on purpose
     design = _design(draw)
-    # These come last, so that a seed stands for the same cluster with them and without.
+    # Draw these last, so that a seed gives the same base cluster with and without them.
     if ours:
         _add_our_keywords(draw, design)
     directors = _directors(draw, design.nodes) if beats else []
@@ -115,22 +115,22 @@ def random_files(seed: int, folder: str = "/run", *, ours: bool = False, beats: 
 
 
 class _Design(msgspec.Struct):
-    """What the files of one cluster have in common."""
+    """The settings that the files of one cluster share."""
 
-    nodes: range  # their numbers, from 1 on: the last part of their names and addresses
+    nodes: range  # node numbers, starting at 1: the suffix of their names and addresses
     priorities: tuple[int, ...]  # one for each node
     links: tuple[int, ...]  # one for each instance: 0 is eth0
     ipv6: bool
     unicast: bool
     grouped: bool  # whether the two instances are a sync group
     weight: int | None  # of the tracked file; ``None`` if nothing is tracked
-    declared_master: bool  # whether the best node has `state MASTER`
-    lines: list[str]  # those that are the same in every instance
+    declared_master: bool  # whether the node with the highest priority has `state MASTER`
+    lines: list[str]  # lines that are the same in every instance
     dual_stack: bool = False
 
 
 def _design(draw: Random) -> _Design:
-    """Draw a cluster. Each choice is limited by those before it to what goes together."""
+    """Generate a random cluster. Each choice is restricted to values that are compatible with the earlier ones."""
     nodes = range(1, draw.choice((2, 2, 3)) + 1)
     priorities = draw.choice(((150, 100, 50), (150, 100, 50), (100, 101, 99), (100, 100, 100), (1, 254, 128), (255, 100, 50)))
     has_owner = PRIORITY_OWNER in priorities
@@ -139,7 +139,8 @@ def _design(draw: Random) -> _Design:
     unicast = draw.random() < 0.3
     links = draw.choice(((0,), (0,), (0,), (0, 0), (0, 1), (0, 1)))
     grouped = len(links) > 1 and draw.random() < 0.7
-    weight = draw.choice((None, 0) if grouped or has_owner else (None, 0, -60))  # members of a group and owners take no weight
+    # Sync group members and owners cannot have a weight.
+    weight = draw.choice((None, 0) if grouped or has_owner else (None, 0, -60))
     preemption = "" if has_owner else draw.choice(("", "", "nopreempt", "preempt_delay 5"))  # an owner always preempts
     declared_master = not preemption and draw.random() < 0.5
     interval_s = draw.choice((1, 1, 2) if version == 2 else (1, 1, 0.5, 2))  # version 2 has whole seconds only
@@ -164,9 +165,9 @@ def _add_our_keywords(draw: Random, design: _Design) -> None:
 
 
 def _directors(draw: Random, nodes: range) -> list[str]:
-    network = draw.choice(("198.18.0", "198.19.0"))  # that of the first link, or one of their own
+    network = draw.choice(("198.18.0", "198.19.0"))  # the subnet of the first link, or a dedicated one
     lines = [f"directors {' '.join(f'{network}.{node}' for node in nodes)}"]
-    lines += draw.choice(([], [], ["witness 198.18.0.254"], ["witness 198.18.0.254", "without_proof yield"]))
+    lines += draw.choice(([], [], ["witness 198.18.0.254"], ["witness 198.18.0.254", "no_quorum_policy yield"]))
     if draw.random() < 0.8:
         lines.append("directors_key file:/etc/relevo/directors.key")
     return lines
@@ -184,7 +185,7 @@ def _file(design: _Design, node: int, folder: str, directors: list[str]) -> str:
 
 def _instance(design: _Design, node: int, index: int) -> str:
     link = design.links[index]
-    turn = 0 if design.grouped else index  # instances that move alone prefer different nodes
+    turn = 0 if design.grouped else index  # independent instances prefer different nodes
     priority = design.priorities[(node - 1 + turn) % len(design.nodes)]
     is_master = priority == PRIORITY_OWNER or (design.declared_master and priority == max(design.priorities))
     state = "MASTER" if is_master else "BACKUP"
@@ -198,7 +199,7 @@ def _instance(design: _Design, node: int, index: int) -> str:
 
 
 def _address(link: int, host: int, ipv6: bool) -> str:
-    """Return an address in the network that ``relevo.sim.build_cluster`` makes up for a link."""
+    """Return an address in the subnet that ``relevo.sim.build_cluster`` generates for a link."""
     return f"2001:db8:{link + 1}::{host}" if ipv6 else f"198.18.{link}.{host}"
 
 
@@ -207,5 +208,5 @@ def _block(head: str, *lines: str) -> str:
 
 
 def _list(keyword: str, *items: str) -> str:
-    """Return a block that stands inside another one, as one of its lines."""
+    """Return a nested block as one line entry of its parent."""
     return _block(keyword, *items).rstrip().replace("\n", "\n    ")

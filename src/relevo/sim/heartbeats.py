@@ -1,10 +1,9 @@
-"""The beats of a simulated host: datagrams by which the nodes listed in ``directors`` hear of each other beside VRRP.
+"""The heartbeat channel of a simulated host: UDP datagrams between the nodes listed in ``directors``.
 
-``Beats`` drives a real ``Heartbeat`` as ``relevo.daemon.vrrp.heartbeat_io`` does, with the simulated LAN in place of a UDP
-socket:
+``Beats`` drives a real ``Heartbeat`` like ``relevo.daemon.vrrp.heartbeat_io``, but uses the simulated LAN instead of a socket:
 
-    _execute ── beat ──▶ _receive       of the other host, which gives it to its heartbeat
-    _refuse ◀── ICMP ─── _receive       "port unreachable", if that host is up and its director is not
+    _execute ── heartbeat ──▶ _receive    on the peer, which passes it to its ``Heartbeat``
+    _refuse ◀──── ICMP ────── _receive    "port unreachable" if the peer is up but its daemon is not running
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from relevo.wire.heartbeat import Stance
 
 
 class _Settings(NamedTuple):
-    """A heartbeat begins anew when one of these changes."""
+    """The heartbeat restarts when one of these settings changes."""
 
     own_address: str
     directors: tuple[str, ...]
@@ -28,28 +27,28 @@ class _Settings(NamedTuple):
 
 
 class Beats:
-    """The port for beats of the host ``name``.
+    """The heartbeat socket of the host ``name``.
 
-    ``segment_of`` returns where an address of the host can send and receive now, or ``None``. ``give`` passes what is heard of
-    other directors to the host's own.
+    ``segment_of`` returns the segment on which a local address can currently send and receive, or ``None``. ``give`` passes the
+    status of the peers to the host's VRRP engine.
     """
 
     def __init__(
         self, name: str, simulation: Simulation, segment_of: Callable[[str], str | None], give: Callable[[Heard], None]
     ) -> None:
-        self.heartbeat: Heartbeat | None = None  # ``None`` while the port is closed
+        self.heartbeat: Heartbeat | None = None  # ``None`` while the socket is closed
         self.filtered = False
-        """Whether the host's firewall drops the beats that come in."""
+        """Whether the host's firewall drops incoming heartbeats."""
         self._name = name
         self._simulation = simulation
         self._segment_of = segment_of
         self._give = give
         self._settings: _Settings | None = None
         self._stances: tuple[Stance, ...] = ()
-        self._own = ""  # it stays after a crash: the host still has the address, and answers that the port is closed
+        self._own = ""  # kept after a crash: the host still has the address and sends "port unreachable"
 
     def configure(self, directors: Directors, own: str) -> None:
-        """Start, replace or end the heartbeat. ``own`` is the host's address among the directors, or empty."""
+        """Start, replace or stop the heartbeat. ``own`` is the host's address in ``directors``, or empty."""
         settings = _Settings(own, directors.addresses, directors.key_file)
         if settings == self._settings:
             return
@@ -60,16 +59,16 @@ class Beats:
         if own:
             self._own = own
             others = [address for address in directors.addresses if address != own]
-            key = directors.key_file.encode()  # no file is read: equal names stand for equal keys
+            key = directors.key_file.encode()  # no file is read: the file name serves as the key
             self.heartbeat = Heartbeat(own, others, key, self._simulation.random.random(), self._simulation.now)
             self.tell(self._stances)
 
     def crash(self) -> None:
-        """Close the port, and send no last beat."""
+        """Close the socket without sending a final heartbeat."""
         self.heartbeat, self._settings, self._stances = None, None, ()
 
     def tell(self, stances: tuple[Stance, ...]) -> None:
-        """Tell the others of these virtual routers from now on."""
+        """Set the instance statuses that the following heartbeats carry."""
         self._stances = stances
         if self.heartbeat is not None:
             self.heartbeat.say(stances, self._simulation.now)
@@ -79,7 +78,7 @@ class Beats:
         return None if self.heartbeat is None else self.heartbeat.deadline()
 
     def expire(self) -> None:
-        """Send what is due."""
+        """Send the heartbeats that are due."""
         if self.heartbeat is not None:
             self._execute(self.heartbeat.expire(self._simulation.now))
 
@@ -89,7 +88,7 @@ class Beats:
                 self._give(effect)
                 continue
             for host in self._simulation.hosts.values():
-                other = getattr(host, "beats", None)  # a ``Member`` need not have any
+                other = getattr(host, "beats", None)  # not every ``Member`` has heartbeats
                 if isinstance(other, Beats) and other._own == effect.address:
                     self._send(other, partial(other._receive, self, effect.payload))
 

@@ -1,4 +1,4 @@
-"""Runs a real ``Director`` on a simulated machine (``station``), in virtual time.
+"""Runs a real ``Director`` on a simulated host (``host_network``), in virtual time.
 
     host = Host("a", simulation)
     index = host.kernel.add_link("eth0").index
@@ -8,9 +8,9 @@
     simulation.run(5.0)
     assert host.events[-1].state == "MASTER"
 
-This class takes the place of ``relevo.daemon.vrrp.worker``. Both must execute each effect alike and answer it with the same
-input: the director is tested with this driver, and runs with that one. So a new effect needs a case in ``_carry_out``; one that
-has none is passed over in silence, as those of BFD are.
+This class replaces ``relevo.daemon.vrrp.worker``. Both must execute each effect in the same way and reply with the same input,
+because the engine is tested with this driver but runs with that one. A new effect therefore needs a case in ``_carry_out``.
+Effects without a case, such as those of BFD, are silently ignored.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from relevo.sim.host_network import Station
 from relevo.sim.lan import Simulation
 
 DONE: Final = ("", "File exists")
-"""The results of an addition after which the kernel has the address or route."""
+"""Results of an add operation after which the address or route is present."""
 
 _REFUSALS: Final = (
     inputs.PortFailed,
@@ -54,36 +54,36 @@ _REFUSALS: Final = (
 
 
 class Host(Station):
-    """One node of a simulation. Its lists record what the director did, oldest first; tests may read and clear them."""
+    """One simulated node. Its lists record the VRRP engine's effects, oldest first; tests may read and clear them."""
 
     def __init__(self, name: str, simulation: Simulation) -> None:
         super().__init__(name, simulation)
         self.beats = Beats(name, simulation, self._segment_with, self._give)
         self.director: Director | None = None  # ``None`` before the start and after a crash
-        self.recorder: DirectorRecorder  # every call of the director goes through it
+        self.recorder: DirectorRecorder  # every call to the engine goes through it
 
-        # What the director did.
+        # Recorded effects.
         self.log: list[Log] = []
         self.events: list[do.InstanceChanged | do.InstanceContested | do.GroupChanged] = []
         self.operations: list[tuple[float, do.AddAddress | do.RemoveAddress]] = []  # with their times
         self.sessions: list[do.SessionChanged] = []
         self.announced: list[tuple[float, str, str]] = []  # time, link and address
-        self.local = do.LocalAddresses(frozenset(), frozenset())  # the latest report: a supervisor gives it to the next worker
+        self.local = do.LocalAddresses(frozenset(), frozenset())  # the latest report, for the next worker
         self.recording = bytearray(SIZE)  # the flight recorder's memory; it survives crashes
 
-        # What a test sets.
-        self.sources: dict[SourceKey, int | None] = {}  # the present values of trackers; `observe_source` changes them
-        self.neighbours: dict[str, inputs.NeighboursListed] = {}  # whom its kernel knows, by link
-        self.fence: Callable[[str], str] = lambda address: ""  # its `fence_script`; returns the failure
-        self.clock_s = 0.0  # what its wall clock is ahead of the simulation's
-        self.listener: Callable[[do.Effect], None] = lambda effect: None  # is told of each effect, after it was executed
+        # Settings for tests.
+        self.sources: dict[SourceKey, int | None] = {}  # current tracker values; `observe_source` changes them
+        self.neighbours: dict[str, inputs.NeighboursListed] = {}  # the kernel's neighbour table, by link
+        self.fence: Callable[[str], str] = lambda address: ""  # its `fence_script`; returns the error
+        self.clock_s = 0.0  # offset of its wall clock from the simulation time
+        self.listener: Callable[[do.Effect], None] = lambda effect: None  # called after each effect is executed
 
-        self._ledger = Ledger()  # the supervisor's: it makes lines of the log out of conditions
-        self._woke_at = 0.0  # when the director was last called
-        self._due: float | None = None  # the director's deadline: it is asked for far more often than it changes
+        self._ledger = Ledger()  # turns problems into log lines, as in the supervisor
+        self._woke_at = 0.0  # when the engine was last called
+        self._due: float | None = None  # the engine's deadline, cached as it is read far more often than it changes
         self._watched: frozenset[str] = frozenset()  # the addresses of ``HearClaims``
         self._executed: list[do.Effect] | None = None  # the effects so far, while a reload runs
-        self._refused = False  # whether the kernel has refused one of them
+        self._refused = False  # whether the kernel has rejected one of them
         simulation.hosts[name] = self
 
     # -- control ------------------------------------------------------------------------------------------------
@@ -98,11 +98,12 @@ class Host(Station):
         plane_ready: bool = True,
         hold_s: float = 0.0,
     ) -> None:
-        """Start a director: after a boot, with the configuration alone, or after a crash, with the supervisor's memory.
+        """Start the VRRP engine: with only the configuration after a boot, or with the supervisor's saved state after a crash.
 
-        ``resume`` names the instances that were master, ``handed_over`` those that were handed over, and ``placed`` the addresses
-        that the crashed director has left on the links. No instance becomes master in the first ``hold_s`` seconds, nor, without
-        ``plane_ready``, before a ``PlaneReady``.
+        ``resume`` names the instances that were master, ``handed_over`` those in a planned failover, and ``placed`` the addresses
+        that the crashed engine left on the links. No instance becomes master in the first ``hold_s`` seconds or, if
+        ``plane_ready``
+        is false, before a ``PlaneReady``.
         """
         self.crash()
         self._watched = frozenset()
@@ -122,13 +123,13 @@ class Host(Station):
         self._execute(self.recorder.start(self.simulation.now))
 
     def plan(self, configuration: Configuration) -> list[Step]:
-        """Return what a reload would do."""
+        """Return the steps that a reload would take."""
         if self.director is None:
             return []
         return rehearse_director(self.director, inputs.Configure(configuration, self.look(configuration)), self.simulation.now)
 
     def reload(self, configuration: Configuration) -> list[Step] | None:
-        """Reload the configuration; return the steps taken, or ``None`` if the kernel refused one of them."""
+        """Reload the configuration; return the steps taken, or ``None`` if the kernel rejected one of them."""
         if self.director is None:
             return []
         self._match_beats(configuration)
@@ -146,19 +147,19 @@ class Host(Station):
         self.beats.configure(directors, own)
 
     def look(self, configuration: Configuration) -> World:
-        """Return the network as the worker reads it: only the links that the configuration names, or the director has made."""
+        """Return the network state as the worker reads it: only the links that are configured or that the engine has created."""
         world = self.kernel.world()
         names = links_to_observe(configuration, self.director.world if self.director is not None else World())
         return replace(world, links={name: link for name, link in world.links.items() if name in names})
 
     def observe(self) -> None:
-        """Tell the director of the network's state, as a netlink notification would. Call it after changing ``kernel``."""
+        """Pass the network state to the engine, as a netlink notification would. Call this after changing ``kernel``."""
         self.kernel.drop_routes()
         if self.director is not None:
             self._give(inputs.NetworkObserved(self.look(self.director.configuration)))
 
     def observe_source(self, observed: Observation | inputs.PlaneReady | inputs.Synced | inputs.HandOverRequested) -> None:
-        """Give the director a message of the supervisor: a tracker's value, the state of the plane, or an order."""
+        """Pass a supervisor message to the engine: a tracker value, the data plane state, or a failover request."""
         if isinstance(observed, Observation):
             self.sources[observed.kind, observed.name] = observed.value
         self._give(observed)
@@ -168,13 +169,13 @@ class Host(Station):
         self._give(inputs.StopRequested())
 
     def crash(self) -> None:
-        """Kill the director: its sockets close, its addresses stay on the links, and no peer is told."""
+        """Kill the engine. Its sockets close, its addresses stay on the links, and no peer is notified."""
         self.director = None
         self._close(*self._ports, *self._senders)
         self.beats.crash()
 
     def go_on(self) -> None:
-        """End a pause: the director learns what has changed meanwhile, and that it stood still if a worker would notice that."""
+        """End a pause. The engine receives the changes since then, and a stall report if a worker would detect the stall."""
         paused_at, self.paused_at = self.paused_at, None
         woke_at, due, now = self._woke_at, self.deadline(), self.simulation.now  # before the inputs below change them
         self.observe()
@@ -182,15 +183,15 @@ class Host(Station):
             self._give(Observation(kind, value, name))
         if paused_at is None or due is None:
             return
-        # A worker wakes halfway to each deadline, again and again, and notices a pause by being late for that. The simulation
-        # has no such empty turns, so the last one before the pause is worked out here.
+        # A worker repeatedly sleeps for half the time to its deadline, and detects a stall when it wakes late. The simulation
+        # has no such idle wake-ups, so the last one before the pause is computed here.
         while woke_at < wake_time(woke_at, due) < paused_at:
             woke_at = wake_time(woke_at, due)
         if now - wake_time(woke_at, due) > STALL_S:
             self._give(inputs.StoodStill(now - woke_at))
 
     def conditions(self) -> list[Condition]:
-        """Return the conditions that the director reports now."""
+        """Return the engine's active problems."""
         self.log += self._ledger.expire(self.simulation.now)
         return self._ledger.present()
 
@@ -203,7 +204,7 @@ class Host(Station):
         return self._due if self.beats.heartbeat is None else earliest((self._due, self.beats.deadline()))
 
     def expire(self) -> None:
-        """Process the timers of the director that are due."""
+        """Process the engine's timers that are due."""
         if self.director is None or self.paused_at is not None:
             return
         if (due := self.beats.deadline()) is not None and due <= self.simulation.now:
@@ -213,7 +214,7 @@ class Host(Station):
             self._execute(self.recorder.expire(self.simulation.now))
 
     def deliver(self, segment: str, source: str, destination: str, payload: bytes) -> None:
-        """Give the director a packet, once for every socket that it matches."""
+        """Pass a packet to the engine, once for every matching socket."""
         for packet in self._read(segment, source, destination, payload):
             self._give(packet)
 
@@ -221,7 +222,7 @@ class Host(Station):
         """Deliver another host's gratuitous ARP or ARP reply for an address to every link on the segment."""
         if address not in self._watched:  # the filter of the worker's packet sockets
             return
-        hardware_address = sender.encode().ljust(6, b"\0")[:6]  # any will do that differs between hosts
+        hardware_address = sender.encode().ljust(6, b"\0")[:6]  # any value that is unique per host
         for link in self.kernel.links.values():
             if link.up and self._segment(link) == segment:
                 self._give(inputs.AddressClaimed(address, link.name, hardware_address, announced))
@@ -229,12 +230,12 @@ class Host(Station):
     # -- executing effects --------------------------------------------------------------------------------------
 
     def _give(self, observed: Input) -> None:
-        """Give the director an input. While it is dead or stands still, the input is lost and not queued."""
+        """Pass an input to the engine. While it is dead or paused, the input is dropped, not queued."""
         if self.director is not None and self.paused_at is None:
             self._execute(self.recorder.receive(observed, self.simulation.now))
 
     def _execute(self, effects: list[do.Effect]) -> None:
-        """Execute effects in order. Then give the director all replies in one call, and then the new state of the network."""
+        """Execute effects in order. Then pass all replies to the engine in one call, followed by the new network state."""
         self._due = self.director.deadline() if self.director is not None else None
         self._woke_at = self.simulation.now
         if self._executed is not None:
@@ -248,12 +249,12 @@ class Host(Station):
         self._refused |= any(isinstance(reply, _REFUSALS) for reply in replies)
         if replies and self.director is not None:
             self._execute(self.recorder.receive_all(replies, self.simulation.now))
-        # The kernel notifies only of changes. That ends the recursion: a network in the desired state causes no effects.
+        # The kernel reports only changes. This ends the recursion, as a network in the desired state causes no effects.
         if self._executed is None and (self.kernel.addresses, self.kernel.links, self.kernel.entries) != before:
             self.observe()
 
     def _carry_out(self, effect: do.Effect) -> Input | None:
-        """Execute one effect, and return its reply. A change of the network that succeeds has none."""
+        """Execute one effect and return its reply. A successful network change has no reply."""
         match effect:
             case do.OpenPort() | do.ClosePort() | do.LimitSenders() | do.SendPacket():
                 return self._use_socket(effect)
@@ -302,7 +303,7 @@ class Host(Station):
                 return None if error in DONE else inputs.OperationFailed(address, adding=True, reason=error)
             case do.RemoveAddress(address=address, survivors=survivors):
                 self.operations.append((self.simulation.now, effect))
-                self.kernel.remove(address, survivors)  # one that is gone already is no error
+                self.kernel.remove(address, survivors)  # a missing address is not an error
             case do.AddRoute(entry=entry):
                 error = self.kernel.add_route(entry)
                 return None if error in DONE else inputs.RouteFailed(entry, adding=True, reason=error)
@@ -334,7 +335,7 @@ class Host(Station):
                 self._watched = addresses
 
     def _record(self, effect: do.Effect) -> None:
-        """Keep for the test what a worker would send to its supervisor."""
+        """Record the messages that a worker would send to its supervisor."""
         match effect:
             case do.SessionChanged():
                 self.sessions.append(effect)

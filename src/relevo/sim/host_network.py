@@ -1,7 +1,7 @@
-"""A simulated machine as the LAN sees it: its kernel, its cables, and the sockets of its virtual routers.
+"""The network stack of a simulated host: its kernel, its cables, and the sockets of its virtual routers.
 
-It decides nothing. It models what Linux does with an advert on its way out and in, so that a director meets the errors and the
-silences that it would meet there. ``relevo.sim.host`` puts a director on it.
+It contains no VRRP logic. It models how Linux sends and receives an advert, so that the engine encounters the same errors and
+silent drops as on a real host. ``relevo.sim.host`` runs the engine on top of it.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ from relevo.wire.vrrp import TTL, Envelope
 
 
 class Station(Member):
-    """A test may set ``firewall`` and ``paused_at``, and change or replace ``kernel``, while the clock stands."""
+    """Tests may set ``firewall`` and ``paused_at``, and change or replace ``kernel``, between simulation steps."""
 
     def __init__(self, name: str, simulation: Simulation) -> None:
         self.name = name
         self.simulation = simulation
         self.kernel = Kernel()
         self.firewall = False  # whether its firewall rejects outgoing adverts
-        self.paused_at: float | None = None  # since when the whole machine stands still: not even its kernel answers
+        self.paused_at: float | None = None  # start of a pause of the whole host, during which even its kernel does not respond
         self._cables: dict[str, str] = {}  # link → LAN segment
         self._ports: dict[str, PortSpec] = {}  # router → its open socket
-        self._senders: dict[str, tuple[str, ...] | None] = {}  # router → the senders that its filter passes during a flood
-        self._filtered: Counter[str] = Counter()  # router → packets of other senders
+        self._senders: dict[str, tuple[str, ...] | None] = {}  # router → senders that its filter accepts during a flood
+        self._filtered: Counter[str] = Counter()  # router → number of packets from other senders
 
     # -- cables and addresses -----------------------------------------------------------------------------------
 
@@ -41,11 +41,11 @@ class Station(Member):
         self.simulation.segment(segment)
 
     def has(self, address: str) -> bool:
-        """Whether an address is this machine's, with a carrier or without."""
+        """Whether an address is local to this host, with or without a carrier."""
         return self.paused_at is None and (self._link_with(address) is not None or is_local_everywhere(address))
 
     def answers(self, address: str) -> bool:
-        """Whether it answers ARP for an address: that takes a carrier."""
+        """Whether the host answers ARP for an address, which requires a carrier."""
         return self._segment_with(address) is not None
 
     def _link_with(self, address: str) -> Link | None:
@@ -55,12 +55,12 @@ class Station(Member):
         return None
 
     def _segment_with(self, address: str) -> str | None:
-        """Return where an address can send and receive now; ``None`` if nowhere."""
+        """Return the segment on which an address can currently send and receive, or ``None``."""
         link = self._link_with(address)
         return self._segment(link) if link is not None and link.up and self.paused_at is None else None
 
     def _segment_at(self, name: str) -> str | None:
-        """Return where the link of this name sends now; ``None`` if it is gone, or has no carrier."""
+        """Return the segment of the named link; ``None`` if the link does not exist or has no carrier."""
         link = self.kernel.links.get(name)
         return self._segment(link) if link is not None and link.up else None
 
@@ -80,7 +80,7 @@ class Station(Member):
     def _close(self, *routers: str) -> None:
         for router in routers:
             self._ports.pop(router, None)
-            self._senders.pop(router, None)  # a filter ends with its socket
+            self._senders.pop(router, None)  # the filter belongs to the socket
 
     def _send(self, packet: SendPacket) -> str:
         """Send an advert; return an empty string, or the error of sendto(2)."""
@@ -100,23 +100,23 @@ class Station(Member):
             return "No such device"
         if not link.raised:
             return "Network is down"
-        if link.up:  # without carrier, Linux takes the packet and drops it
+        if link.up:  # without a carrier, Linux accepts the packet and drops it
             self.simulation.carry(self, self._segment(link), packet.destination, spec.source, packet.payload)
         return ""
 
     def _read(self, segment: str, source: str, destination: str, payload: bytes) -> Iterator[PacketReceived]:
-        """Yield a packet once for each socket that gets it."""
-        for router, spec in list(self._ports.items()):  # a copy: the packet may make the director open or close sockets
+        """Yield a packet once for each socket that receives it."""
+        for router, spec in list(self._ports.items()):  # copy: the engine may open or close sockets in response
             if not self._passes_filter(router, source) or not self._receives(spec, segment, source, destination):
                 continue
             if spec.ah:
-                advert, envelope = ah.unwrap(payload) or (payload, None)  # the director counts a malformed header
+                advert, envelope = ah.unwrap(payload) or (payload, None)  # the engine counts a malformed header
             else:
                 advert, envelope = payload, Envelope(source, destination, TTL)
             yield PacketReceived(frozenset((router,)), advert, envelope)
 
     def _passes_filter(self, router: str, source: str) -> bool:
-        """The filter of ``LimitSenders`` passes a sample of the others, by which the director sees whether the flood goes on."""
+        """Apply ``LimitSenders``. A sample from other senders passes, so that the engine can detect the end of the flood."""
         senders = self._senders.get(router)
         if senders is None or source in senders:
             return True

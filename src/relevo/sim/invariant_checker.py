@@ -1,12 +1,12 @@
-"""Applies the ``invariants`` to a running history, and keeps the first violation.
+"""Checks the ``invariants`` during a scenario, and keeps the first violation.
 
-    before_event    a trouble begins or ends    the limits count anew, and states may change again
-    hear            a state changes             did anything cause that, and do the scripts get it once?
-    look            anything has changed        two masters or none, split groups, states that scripts have missed
-    at_rest         the cluster has settled     what is wrong now stays wrong: priorities, and the neighbours' ARP caches
+    before_event    a fault starts or ends     restarts the time limits, and allows state changes again
+    hear            a state changes            checks that it has a cause, and that the scripts are notified once
+    look            anything has changed       checks for two masters or none, split groups and missed notifications
+    at_rest         the cluster has settled    checks the steady state: priorities, and the neighbours' ARP caches
 
-Two masters, or none, are no violation at first: they become one by lasting longer than ``limits`` allows after the last event.
-All times are seconds of the history.
+Having two masters or none is a violation only if it lasts longer after the last event than ``Limits`` allows.
+All times are in seconds since the start of the scenario.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from relevo.sim.invariants import Invariant, Violation
 from relevo.sim.lan import LATENCY_S
 
 _HARMLESS: Final = (Trouble.RELOAD, Trouble.DUPLICATES, Trouble.ADDRESS_REMOVED, Trouble.ADDRESS_CLAIMED)
-"""Troubles that must change no state in a cluster that has settled."""
+"""Faults that must not change any state in a settled cluster."""
 _MISLEADING: Final = (Trouble.CUT, Trouble.CUT_IN, Trouble.CUT_OUT, Trouble.LOSS, Trouble.LINK_DOWN, Trouble.ADDRESS_CLAIMED)
-"""Troubles that may mislead the neighbours: announcements are lost, or a stranger's is answered after up to ten minutes."""
+"""Faults that may leave wrong ARP entries: gratuitous ARPs are lost, or a foreign one is answered up to ten minutes later."""
 
 
 class _Breach(NamedTuple):
@@ -43,21 +43,21 @@ class _Breach(NamedTuple):
 
 
 class Judge:
-    """Watches a stage; ``violation`` is the first one."""
+    """Checks the invariants on a ``Stage``; ``violation`` is the first violation."""
 
     def __init__(self, stage: Stage) -> None:
         self.violation: Violation | None = None
         self.limits = limits_of(stage.cluster)
         self._stage = stage
-        # ONE_MASTER and A_MASTER: a limit counts from the later of these two times.
+        # ONE_MASTER and A_MASTER: a time limit starts at the later of these two times.
         self._breached_since: dict[_Breach, float] = {}
         self._event_at = -math.inf
-        # CAUSE: when the last event came that may change a state, and whether the cluster has settled since.
+        # CAUSE: the time of the last event that may change a state, and whether the cluster has settled since.
         self._cause_at = -math.inf
         self._is_calm = False
-        # SCRIPTS: by node, the last state that the scripts of each instance got.
+        # SCRIPTS: by node, the last state that each instance's notify scripts received.
         self._told: dict[str, dict[str, str]] = {node: {} for node in stage.hosts}
-        # NEIGHBOURS: whether a misleading trouble came since the neighbours were last right.
+        # NEIGHBOURS: whether such a fault has occurred since the ARP caches were last correct.
         self._neighbours_excused = False
 
     def violate(self, invariant: Invariant, now: float, text: str) -> None:
@@ -65,28 +65,28 @@ class Judge:
         self.violation = self.violation or Violation(invariant, now, text)
 
     def before_event(self, event: Event, now: float, *, begins: bool) -> None:
-        """Note that a trouble is about to begin or end."""
+        """Record that a fault is about to start or end."""
         self._check_limits(now)
         self._event_at = now
         if event.trouble in _MISLEADING:
             self._neighbours_excused = True
         if not (self._is_calm and self._is_harmless(event, begins=begins)):
             self._is_calm, self._cause_at = False, now
-        if event.trouble in (Trouble.CRASH, Trouble.KILL):  # the next daemon knows nothing of what the scripts were told
+        if event.trouble in (Trouble.CRASH, Trouble.KILL):  # the next daemon has no record of earlier notifications
             self._told[event.node].clear()
 
     def hear(self, node: str, router: VirtualRouter, change: InstanceChanged, now: float) -> None:
-        """Judge a change of state at the moment in which its scripts would start."""
+        """Check a state change at the moment when its notify scripts would start."""
         if self._is_calm:
-            self.violate(Invariant.CAUSE, now, f"{change.name} on {node} becomes {change.state}, and nothing has caused that")
+            self.violate(Invariant.CAUSE, now, f"{change.name} on {node} enters {change.state} without a cause")
         if self._told[node].get(change.name) == change.state:
-            self.violate(Invariant.SCRIPTS, now, f"the scripts of {change.name} on {node} get {change.state} twice")
+            self.violate(Invariant.SCRIPTS, now, f"the notify scripts of {change.name} on {node} receive {change.state} twice")
         self._told[node][change.name] = change.state
         self._violate_each(Invariant.SCRIPTS, now, invariants.misplaced_address(self._stage, node, router, change.state))
 
     def look(self, now: float) -> None:
-        """Judge the cluster after something has changed."""
-        self._check_limits(now)  # first: what has just ended may have lasted too long
+        """Check the cluster after a change."""
+        self._check_limits(now)  # first: a breach that has just ended may have lasted too long
         stage = self._stage
         breaches = []
         for router in stage.cluster.routers:
@@ -98,9 +98,9 @@ class Judge:
         self._breached_since = {breach: self._breached_since.get(breach, now) for breach in breaches}
 
     def at_rest(self, now: float) -> None:
-        """Judge a cluster that has settled."""
+        """Check a cluster that has settled."""
         self._is_calm = True
-        self._check_limits(math.inf)  # nothing will end a breach any more
+        self._check_limits(math.inf)  # a remaining breach would last for ever
         all_neighbours_right = True
         for router in self._stage.cluster.routers:
             self._violate_each(Invariant.PRIORITY, now, invariants.wrong_master(self._stage, router))
@@ -125,31 +125,31 @@ class Judge:
         if machine is None or machine.state not in (State.MASTER, State.BACKUP, State.FAULT):
             return
         if self._told[node].get(name) != machine.state:
-            self.violate(Invariant.SCRIPTS, now, f"the scripts of {name} on {node} miss {machine.state}")
+            self.violate(Invariant.SCRIPTS, now, f"the notify scripts of {name} on {node} do not receive {machine.state}")
         self._violate_each(Invariant.SCRIPTS, now, invariants.misplaced_address(self._stage, node, router, machine.state))
 
     def _check_neighbours(self, router: VirtualRouter, now: float) -> bool:
-        """Return whether the neighbours send to the right node. A wrong node is a violation, unless that is excused."""
+        """Return whether the neighbours send to the master. Any other receiver is a violation, unless a fault explains it."""
         if not all(map(_tells_neighbours, router.instances.values())):
             return True
         masters = self._stage.masters(router)
         holders = [node for node in router.instances if self._stage.holds(node, router)]
         if len(masters) != 1 or masters != holders:
-            return False  # there is no one right node
+            return False  # there is no single master
         receiver = self._stage.simulation.segment(router.segment).owners.get(router.address)
         if receiver != masters[0] and not self._neighbours_excused:
-            self.violate(Invariant.NEIGHBOURS, now, f"clients send to {receiver}, and {masters[0]} has {router.address}")
+            self.violate(Invariant.NEIGHBOURS, now, f"clients send to {receiver}, but {masters[0]} has {router.address}")
         return receiver == masters[0]
 
     def _is_harmless(self, event: Event, *, begins: bool) -> bool:
-        """Whether a cluster that has settled must go through an event without any change of state."""
+        """Whether an event must not cause any state change in a settled cluster."""
         routers = [router for router in self._stage.cluster.routers if event.node in router.instances]
         match event.trouble:
-            case Trouble.PAUSE if begins:  # nobody misses a backup
+            case Trouble.PAUSE if begins:  # pausing a backup affects no other node
                 return not any(self._stage.holds(event.node, router) for router in routers)
-            case Trouble.PAUSE:  # a backup must not take its own pause for the master's silence
+            case Trouble.PAUSE:  # a backup must not mistake its own pause for a master failure
                 return self._cause_at < event.at - LATENCY_S
-            case Trouble.CLOCK:  # only signed adverts carry the time
+            case Trouble.CLOCK:  # only authenticated adverts carry a timestamp
                 return not any(router.instances[event.node].auth_hmac for router in routers)
             case Trouble.DELAY:
                 return all(event.amount < router.instances[event.node].advert_interval_s / 2 for router in routers)
@@ -157,27 +157,27 @@ class Judge:
 
 
 def _tells_neighbours(instance: VrrpInstance) -> bool:
-    """Whether the neighbours on an instance's segment depend on its announcements, and its file turns none of them off."""
+    """Whether the neighbours on an instance's segment depend on its gratuitous ARPs, and none of these is disabled."""
     if not instance.addresses or instance.addresses[0].device not in ("", instance.interface) or instance.transport.udp_port:
-        return False  # the address is elsewhere, or has a virtual hardware address, which nobody has to learn anew
+        return False  # the VIP is on another link, or has a virtual MAC address, which does not change
     return bool(instance.garp.repeat and instance.garp.lower_prio_repeat) and not instance.lower_prio_no_advert
 
 
-# How long a cluster may have two masters, no master, or unrest after an event, before ``judge`` calls that a violation.
+# Time limits after an event for two masters, no master, and state changes.
 #
-# The limits are worked out from the files by RFC 9568 §6.1. They do not use the timers of the machines, which are being judged.
+# They are computed from the configuration according to RFC 9568 §6.1, independently of the state machines under test.
 
 
 _ON_THE_WAY_S: Final = 0.1 + 3 * LATENCY_S
-"""An advert and its answer, with the longest delay that the generator draws."""
+"""Round-trip time of an advert and its response, with the longest delay that the generator injects."""
 _ASKING_S: Final = 2.0
-"""Until directors know that a neighbour has ceased to answer, or answers again, and have told each other."""
+"""Time for the nodes to detect that a neighbour has stopped or resumed answering, and to report that to each other."""
 _LATE_MASTER_S: Final = 0.3
-"""What a backup waits for a master that has been late before, however short the interval is."""
+"""Minimum time that a backup waits for a master that has been late before, regardless of the interval."""
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """Seconds after the last event for which there may be two masters, no master, and changes."""
+    """Seconds after the last event during which two masters, no master, and state changes are allowed."""
 
     two_s: float
     none_s: float
@@ -197,7 +197,7 @@ def limits_of(cluster: Cluster) -> Limits:
     held_s += max((delay.up_s + delay.down_s for file in files for delay in file.link_delays), default=0.0)
 
     none_s = max(down_s, _LATE_MASTER_S + interval_s) + held_s + _ON_THE_WAY_S
-    two_s = interval_s + _ON_THE_WAY_S  # the next advert of the better master ends it
+    two_s = interval_s + _ON_THE_WAY_S  # the next advert from the preferred master ends it
     if any(file.directors.addresses for file in files):
         two_s = max(two_s, _ASKING_S)
         none_s += _ASKING_S

@@ -1,7 +1,7 @@
-"""What must hold in every history of every cluster whose files agree.
+"""Invariants that must hold in every scenario of every cluster with consistent configurations.
 
-``Invariant`` lists the rules. The functions below it look at a stage as it is at present, and yield a sentence for each breach of
-one rule. They keep no memory and know no time: ``judge`` calls them, and decides when a breach has lasted too long.
+``Invariant`` lists the rules. Each function below inspects the current state and yields a message for every breach of one rule.
+The functions are stateless: ``invariant_checker`` calls them and decides when a breach has lasted too long.
 """
 
 from __future__ import annotations
@@ -21,30 +21,30 @@ from relevo.wire.heartbeat import MAX_STANCES
 
 
 class Invariant(enum.StrEnum):
-    """The values are names in JSON; they do not change."""
+    """The values appear in JSON and must not change."""
 
     ONE_MASTER = "one_master"
-    """Of two masters that hear each other by adverts or by beats, one gives way within an advert interval."""
+    """If two masters receive each other's adverts or heartbeats, one steps down within an advert interval."""
     A_MASTER = "a_master"
-    """A node that could be master, and hears none that reaches the clients, is master within the master-down time."""
+    """An eligible node that detects no master with client connectivity becomes master within the master-down time."""
     GROUPS = "groups"
     """No member of a sync group is master while another one is backup or has a fault."""
     CAUSE = "cause"
-    """In a cluster that has settled, no state changes without an event that can cause that."""
+    """In a settled cluster, no state changes without an event that can cause the change."""
     SCRIPTS = "scripts"
-    """Notify scripts get every state once, when the addresses are as it says."""
+    """Notify scripts receive every state exactly once, at a time when the VIPs match that state."""
     SETTLES = "settles"
-    """A cluster that is left alone comes to rest."""
+    """Without further events, a cluster settles."""
     PRIORITY = "priority"
-    """At rest, no backup that may preempt hears a master of lower priority."""
+    """In a settled cluster, no backup that may preempt receives adverts from a master of lower priority."""
     NEIGHBOURS = "neighbours"
-    """At rest, the neighbours send to the master, unless its announcements may have been lost."""
+    """In a settled cluster, the neighbours send to the master, unless its gratuitous ARPs may have been lost."""
     RUNS = "runs"
-    """No director raises an exception."""
+    """No VRRP engine raises an exception."""
 
 
 class Violation(msgspec.Struct, frozen=True):
-    """An invariant that does not hold at the second ``at``."""
+    """An invariant that is violated at second ``at``."""
 
     invariant: Invariant
     at: float
@@ -52,28 +52,27 @@ class Violation(msgspec.Struct, frozen=True):
 
 
 def two_masters(stage: Stage, router: VirtualRouter) -> Iterator[str]:
-    """``ONE_MASTER``: find the pairs of masters that could know of each other."""
+    """``ONE_MASTER``: find the pairs of masters that can communicate."""
     for one, other in permutations(stage.masters(router), 2):
         if stage.reaches(one, other, router, surely=True) and stage.reaches(other, one, router, surely=True):
-            yield f"{one} and {other} are both master of {router.name}, though nothing is between them"
+            yield f"{one} and {other} are both master of {router.name} although adverts pass between them"
         elif _are_joined_by_beats(stage, one, other, router):
-            yield f"{one} and {other} are both master of {router.name}, though beats pass between them"
+            yield f"{one} and {other} are both master of {router.name} although heartbeats pass between them"
 
 
 def _are_joined_by_beats(stage: Stage, one: str, other: str, router: VirtualRouter) -> bool:
     if not (_beats_tell_of(stage, one, router) and _beats_tell_of(stage, other, router)):
         return False
-    if not stage.has_clients(
-        one, router
-    ):  # where neither master reaches the clients, both may serve (``fsm.split_brain_arbitration``)
+    # If neither master reaches the clients, both may stay master (``fsm.split_brain_arbitration``).
+    if not stage.has_clients(one, router):
         return False
-    if stage.simulation.segment(router.segment).losses.get(one):  # it asks by ARP whether it does, and the answer is unsure
+    if stage.simulation.segment(router.segment).losses.get(one):  # packet loss makes its ARP probes unreliable
         return False
     return stage.beats_reach(one, other, surely=True) and stage.beats_reach(other, one, surely=True)
 
 
 def _beats_tell_of(stage: Stage, node: str, router: VirtualRouter) -> bool:
-    """Beats have room for the first instances only, and tell of an instance with signed adverts only if they are signed too."""
+    """Whether heartbeats cover an instance: only the first ones fit, and one with authenticated adverts requires a key."""
     file, instance = stage.cluster.nodes[node].configuration, router.instances[node]
     has_signed_adverts = instance.auth_hmac is not None or instance.has_ah
     if has_signed_adverts and not file.directors.key_file:
@@ -82,18 +81,18 @@ def _beats_tell_of(stage: Stage, node: str, router: VirtualRouter) -> bool:
 
 
 def no_master(stage: Stage, router: VirtualRouter) -> Iterator[str]:
-    """``A_MASTER``: find the nodes that could be master, and have no master to leave the address to."""
+    """``A_MASTER``: find the nodes that could be master and have no master to defer to."""
     masters = stage.masters(router)
     for node in router.instances:
         if node in masters or not stage.is_candidate(node, router):
             continue
-        members = stage.group(node, router)  # a group stays backup while one of its members hears a master
+        members = stage.group(node, router)  # a group stays backup while any of its members has a master
         if not any(_may_defer(stage, node, master, member) for member in members for master in stage.masters(member)):
-            yield f"{node} hears no master of {router.name}, and does not take over"
+            yield f"{node} does not take over {router.name} although it detects no master"
 
 
 def _may_defer(stage: Stage, node: str, master: str, router: VirtualRouter) -> bool:
-    """Whether a node hears a master: by adverts, or by announcements and beats if the clients lose nothing by that."""
+    """Whether a node detects a master: by adverts or, unless that cuts off the clients, by gratuitous ARPs or heartbeats."""
     if stage.reaches(master, node, router, surely=False):
         return True
     if not stage.cluster.nodes[node].link_of_beats():
@@ -101,23 +100,23 @@ def _may_defer(stage: Stage, node: str, master: str, router: VirtualRouter) -> b
     if stage.has_clients(node, router) and not stage.has_clients(master, router):
         return False
     hears_announcements = stage.simulation.segment(router.segment).joins(master, node)
-    # The beats of any director will do: a third one tells which master it hears.
+    # Heartbeats from any peer are sufficient, because a third node reports the master that it detects.
     hears_beats = any(stage.beats_reach(other, node, surely=False) for other in router.instances if other != node)
     return hears_announcements or hears_beats
 
 
 def split_group(stage: Stage, node: str, router: VirtualRouter) -> Iterator[str]:
-    """``GROUPS``: find out whether the members of a router's sync group disagree on a node."""
+    """``GROUPS``: check that the members of a router's sync group agree on a node."""
     machines = (stage.machine(node, member) for member in stage.group(node, router))
     states = {machine.state for machine in machines if machine is not None}
     if State.MASTER in states and states & {State.BACKUP, State.FAULT}:
-        yield f"the group of {router.instances[node].name} on {node} is only in part master"
+        yield f"only some members of the sync group of {router.instances[node].name} on {node} are master"
 
 
 def misplaced_address(stage: Stage, node: str, router: VirtualRouter, told: str) -> Iterator[str]:
-    """``SCRIPTS``: find out whether a node's address contradicts the state that its scripts are ``told``."""
+    """``SCRIPTS``: check that the presence of a node's VIP matches the state reported to its scripts."""
     if stage.holds(node, router) is not (told == State.MASTER):
-        yield f"{router.name} on {node} is said to be {told}, and its address is otherwise"
+        yield f"{router.name} on {node} is reported as {told}, but its VIP does not match that state"
 
 
 def wrong_master(stage: Stage, router: VirtualRouter) -> Iterator[str]:
@@ -127,7 +126,7 @@ def wrong_master(stage: Stage, router: VirtualRouter) -> Iterator[str]:
         return
     for node in router.instances:
         if all(_should_preempt(stage, node, masters[0], member) for member in stage.group(node, router)):
-            yield f"{node} leaves {router.name} to {masters[0]}, whose priority is lower"
+            yield f"{node} does not preempt {masters[0]} in {router.name} although it has a higher priority"
 
 
 def _should_preempt(stage: Stage, node: str, master: str, router: VirtualRouter) -> bool:
@@ -137,8 +136,8 @@ def _should_preempt(stage: Stage, node: str, master: str, router: VirtualRouter)
         return False
     if stage.cluster.nodes[node].link_of_beats():
         if ours.preemption.suppressed and not stage.beats_reach(master, node, surely=True):
-            return False  # it has handed its group over, and only beats can end that
+            return False  # it has released its group, and only heartbeats can undo that
         if not (stage.has_clients(node, router) and stage.has_clients(master, router)):
-            return False  # who reaches the clients comes before priority
+            return False  # client connectivity takes precedence over priority
     replaces_failing = ours.instance.preempt_failing_master and theirs.priority == PRIORITY_LAST_RESORT
     return (ours.instance.preempt or replaces_failing) and ours.priority > theirs.priority

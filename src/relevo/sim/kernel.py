@@ -1,17 +1,17 @@
-"""The links, addresses and routes of one simulated host: a stand-in for the kernel behind rtnetlink.
+"""The links, addresses and routes of one simulated host: a fake of the kernel behind rtnetlink.
 
     kernel = Kernel()
     eth0 = kernel.add_link("eth0")
     kernel.add(SetAddress(eth0.index, "10.0.0.1", 24))  # "": success
     kernel.add(SetAddress(eth0.index, "10.0.0.1", 24))  # "File exists": an error is its strerror(3) text, not an exception
 
-It models only the rules of Linux that a director can get wrong:
+It models only the Linux behaviour that the VRRP engine could handle incorrectly:
 
 - The first IPv4 address of a subnet on a link is the primary address. Removing it removes the secondary addresses too.
-- A link that is deleted and created again has a new index, and none of its former addresses.
+- A link that is deleted and created again has a new index, and none of its previous addresses.
 - A route disappears with its interface or its source address, without a notification.
 
-This class notifies nobody. A test that changes it, as another program would, must call ``Host.observe`` afterwards.
+This class sends no notifications. A test that changes it, as another program would, must call ``Host.observe`` afterwards.
 """
 
 from __future__ import annotations
@@ -35,22 +35,22 @@ class Kernel:
         self.links: dict[str, Link] = {}
         self.addresses: list[ObservedAddress] = []
         self.entries: list[Route | Rule] = []
-        self._index = 0  # of the newest link: as in Linux, an index is not used again
+        self._index = 0  # of the newest link; as in Linux, indices are not reused
 
     def world(self) -> World:
-        """Return the present state, as the director sees it."""
+        """Return the current network state, as the VRRP engine sees it."""
         routes = tuple(entry for entry in self.entries if isinstance(entry, Route))
         rules = tuple(entry for entry in self.entries if isinstance(entry, Rule))
         return World(dict(self.links), tuple(self.addresses), routes, rules)
 
     def skip_to(self, other: Kernel) -> None:
-        """Give new links indices that no link of ``other`` has had."""
+        """Make sure that new links get indices that ``other`` has never used."""
         self._index = max(self._index, other._index)
 
     # -- links --------------------------------------------------------------------------------------------------
 
     def add_link(self, name: str, *, up: bool = True) -> Link:
-        """Add a link with a new index and hardware address."""
+        """Add a link with a new index and MAC address."""
         self._index += 1
         link = self.links[name] = Link(name, self._index, up, bytes((2, 0, 0, 0, 0, self._index & 0xFF)))
         return link
@@ -88,7 +88,7 @@ class Kernel:
         return ""
 
     def _is_address_in_use(self, link: Link) -> bool:
-        """Macvlans on one base may share a hardware address, but only one of them can be up (``macvlan_open``)."""
+        """Macvlans on one base may share a MAC address, but only one of them can be up (``macvlan_open``)."""
         if not link.base or link.hardware_address == bytes(6):
             return False
         siblings = [sibling for sibling in self._links_on(link.base) if sibling.index != link.index]
@@ -110,12 +110,12 @@ class Kernel:
                 self.links[upper.name] = replace(upper, up=up and upper.raised)
 
     def rename(self, name: str, new: str) -> None:
-        """Give a link another name."""
+        """Rename a link."""
         if name in self.links and new not in self.links:
             self.links[new] = replace(self.links.pop(name), name=new)
 
     def set_hardware_address(self, name: str, address: bytes) -> None:
-        """Give a link another hardware address."""
+        """Change the MAC address of a link."""
         if name in self.links:
             self.links[name] = replace(self.links[name], hardware_address=address)
 
@@ -141,7 +141,7 @@ class Kernel:
     def remove(self, address: SetAddress, survivors: tuple[SetAddress, ...] = ()) -> str:
         """Remove an address; return the error, or an empty string.
 
-        A primary address takes its secondary addresses with it, except the ``survivors``, of which the first becomes primary.
+        The secondary addresses of a primary one are removed too, except the ``survivors``. The first survivor becomes primary.
         """
         removed = next((present for present in self.addresses if present.set.key == address.key), None)
         if removed is None:

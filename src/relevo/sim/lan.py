@@ -1,6 +1,6 @@
-"""A virtual clock, and segments that deliver packets to hosts as bytes.
+"""A virtual clock, and LAN segments that deliver packets to hosts as bytes.
 
-The clock jumps from one event to the next: a packet that arrives, a call that a test has scheduled, a timer of a host.
+The clock jumps from one event to the next: the arrival of a packet, a call scheduled by a test, or a host's timer.
 """
 
 from __future__ import annotations
@@ -15,42 +15,43 @@ from typing import Final, Protocol
 import msgspec
 
 LATENCY_S: Final = 0.001
-"""Seconds that a packet needs. The bounds of tests for two masters at once add it for each packet that has to arrive."""
+"""One-way latency. Tests add it to their split-brain limits for each packet that has to arrive."""
 NEIGHBOURS: Final = ""
-"""The name of clients and routers as receivers: their own links are always well."""
+"""Name that stands for the clients and routers on a segment. Their own links never fail."""
 
 
 class Segment(msgspec.Struct):
-    """A LAN. A test changes it while the clock stands."""
+    """A LAN segment. Tests may change it between simulation steps."""
 
     name: str
     loss: float = 0.0
-    """The fraction of adverts that are lost: 0.2 is one in five, for each receiver by itself."""
+    """Fraction of adverts that are lost, independently for each receiver."""
     cut: set[str] = set()
-    """Names of hosts that are disconnected: nothing goes to them or comes from them. Their links do not notice."""
+    """Names of hosts that can neither send nor receive. Their links keep the carrier."""
     deaf: set[str] = set()
-    """Names of hosts whose adverts are not carried, and to whom none are, though all else is: a filter that drops VRRP. Both
-    masters that this makes are heard by the neighbours."""
+    """Names of hosts whose adverts are dropped in both directions, as by a firewall. Other traffic passes, so the neighbours
+    receive the gratuitous ARPs of both masters.
+    """
     cut_in: set[str] = set()
     cut_out: set[str] = set()
     """Names of hosts that are disconnected in one direction."""
     losses: dict[str, float] = {}
-    """By host: the fraction of all that it sends that is lost, of any protocol."""
+    """By host: the fraction of its outgoing packets, of any protocol, that is lost."""
     delays_s: dict[str, float] = {}
-    """By host: how late all that it sends is, beyond ``LATENCY_S``."""
+    """By host: the delay of its outgoing packets, in addition to ``LATENCY_S``."""
     doubled: set[str] = set()
     """Names of hosts whose packets arrive twice."""
     gateways: set[str] = set()
     """Addresses of neighbours that answer ARP."""
     owners: dict[str, str] = {}
-    """What the neighbours believe, as in their ARP tables: for each address the host that announced it last."""
+    """The neighbours' ARP caches: for each address, the host that announced it last."""
 
     def joins(self, sender: str, receiver: str) -> bool:
-        """Whether there is a way from one host to another."""
+        """Whether packets from one host reach another."""
         return not (sender in self.cut or sender in self.cut_out or receiver in self.cut or receiver in self.cut_in)
 
     def carries_adverts(self, sender: str, receiver: str) -> bool:
-        """Whether that way is open to adverts too."""
+        """Whether adverts from one host reach another."""
         return self.joins(sender, receiver) and sender not in self.deaf and receiver not in self.deaf
 
 
@@ -60,19 +61,19 @@ class Member(Protocol):
     name: str
 
     def deadline(self) -> float | None:
-        """When ``expire`` must be called."""
+        """Return when ``expire`` must be called."""
 
     def expire(self) -> None:
-        """Act on what is due."""
+        """Process the timers that are due."""
 
     def hear(self, segment: str, sender: str, address: str, *, announced: bool = True) -> None:
-        """Hear that a host has announced an address, or has answered for it."""
+        """Receive another host's gratuitous ARP or ARP reply for an address."""
 
     def answers(self, address: str) -> bool:
-        """Whether it answers ARP for an address."""
+        """Whether the host answers ARP for an address."""
 
     def deliver(self, segment: str, source: str, destination: str, payload: bytes) -> None:
-        """Take a packet in."""
+        """Receive a packet."""
 
 
 class Simulation:
@@ -84,7 +85,7 @@ class Simulation:
         self.segments: dict[str, Segment] = {}
         self.random = random.Random(seed)  # noqa: S311 - reproducible on purpose
         self._events: list[tuple[float, int, Callable[[], None]]] = []  # a heap: time, order, call
-        self._order = count()  # which of the same moment comes first; without it the heap would compare the calls, and fail
+        self._order = count()  # orders simultaneous events; without it the heap would compare the calls and fail
 
     def segment(self, name: str) -> Segment:
         """Return the segment of a name; create it on first use."""
@@ -95,7 +96,7 @@ class Simulation:
         heapq.heappush(self._events, (time, next(self._order), call))
 
     def send(self, lan: Segment, sender: str, receiver: str, arrive: Callable[[], None]) -> None:
-        """Put one packet of any protocol on its way: ``arrive`` is called for each copy that gets there."""
+        """Send one packet of any protocol. ``arrive`` is called for each copy that is delivered."""
         loss = lan.losses.get(sender)
         if lan.joins(sender, receiver) and not (loss and self.random.random() < loss):
             for _ in range(2 if sender in lan.doubled else 1):
@@ -109,34 +110,34 @@ class Simulation:
                 self.send(lan, sender.name, host.name, partial(host.deliver, segment, source, destination, payload))
 
     def announce(self, sender: Member, segment: str, address: str) -> None:
-        """Tell the neighbours, and the other hosts of a segment, that an address is the sender's."""
+        """Send a gratuitous ARP for an address to the neighbours and the other hosts on a segment."""
         lan = self.segment(segment)
         self.send(lan, sender.name, NEIGHBOURS, lambda: lan.owners.update({address: sender.name}))
         for host in self._others(sender):
             self.send(lan, sender.name, host.name, partial(host.hear, segment, sender.name, address))
 
     def ask(self, asker: Member, segment: str, address: str) -> None:
-        """Have the other hosts of a segment answer that have an address. The neighbours learn nothing by that."""
+        """Send an ARP request; every other host with the address replies. The neighbours' caches are not updated."""
         lan = self.segment(segment)
         holders = [host.name for host in self._others(asker) if host.answers(address)]
         for name in [NEIGHBOURS] if address in lan.gateways else holders:
             answer = partial(asker.hear, segment, name, address, announced=False)
-            # Two packets, and a cut or a loss may stop either.
+            # The request and the reply can each be dropped.
             self.send(lan, asker.name, name, partial(self.send, lan, name, asker.name, answer))
 
     def _others(self, sender: Member) -> list[Member]:
         return [host for host in self.hosts.values() if host is not sender]
 
     def run(self, until: float) -> Simulation:
-        """Process every event up to then."""
+        """Process all events up to ``until``."""
         while self.step(until):
             pass
         return self
 
     def step(self, until: float) -> bool:
-        """Process the events of the next moment; if there are none up to then, go there and return false."""
+        """Process the events of the next instant. If there are none up to ``until``, advance to that time and return false."""
         time = self.next_event()
-        self.now = max(min(time, until), self.now)  # something may have been scheduled for the past
+        self.now = max(min(time, until), self.now)  # an event may have been scheduled in the past
         if time > until:
             return False
         while self._events and self._events[0][0] <= self.now:

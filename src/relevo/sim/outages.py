@@ -1,9 +1,9 @@
-"""Spells: the times in which a virtual router has no master, or two, as its clients would notice them.
+"""Outages: the periods in which a virtual router has no master or two masters, from the clients' point of view.
 
-A spell is a cost, and need not be a fault: after a crash there is no master until a backup's timer fires. So ``Spells`` looks at
-addresses and cables alone, and records also what ``judge`` excuses because VRRP cannot help it.
+An outage is not necessarily a bug: after a crash there is no master until a backup's timer fires. ``Spells`` therefore considers
+only addresses and cables, and also records outages that the invariant checker accepts because VRRP cannot prevent them.
 
-A *trouble* is an ``Event``, such as a crash or a cut cable. The cluster is *at rest* when nothing changes any more without one.
+A *fault* is an ``Event``, such as a crash or a cut cable. A cluster has *settled* when nothing changes without a further event.
 """
 
 from __future__ import annotations
@@ -18,49 +18,49 @@ from relevo.sim.fault_injection import Stage
 
 
 class Masters(enum.StrEnum):
-    """What is wrong in a spell. The values are names in JSON."""
+    """The kind of an outage. The values appear in JSON."""
 
     NONE = "no_master"
-    """Clients reach no node that has the address, though they reach one that could have it."""
+    """Clients reach no node that has the VIP, although they reach one that could have it."""
     TWO = "two_masters"
 
 
 class Spell(msgspec.Struct):
-    """A time from the second ``at`` on in which a router has not exactly one master."""
+    """A period, starting at second ``at``, in which a router does not have exactly one master."""
 
     masters: Masters
     router: str
     at: float
     unrest_at: float
-    """When the cluster was last at rest before the spell."""
+    """When the cluster last settled before the outage."""
     lasts_s: float = 0.0
     lasting: bool = False
-    """Whether the cluster has come to rest during the spell: only a repair ends it then."""
+    """Whether the cluster settled during the outage, in which case only a repair ends it."""
     causes: tuple[Event, ...] = ()
-    """The troubles between ``unrest_at`` and the end of the spell. Not each of them need have been necessary."""
+    """The faults between ``unrest_at`` and the end of the outage. Some may not have contributed to it."""
 
 
 class Spells:
-    """Records the spells of a stage; ``ended`` has them in the order of their ends."""
+    """Records the outages on a ``Stage``; ``ended`` lists them in the order in which they ended."""
 
     def __init__(self, stage: Stage) -> None:
         self.ended: list[Spell] = []
         self._stage = stage
-        self._open: dict[tuple[Masters, str], Spell] = {}  # by what is wrong, and with which router
+        self._open: dict[tuple[Masters, str], Spell] = {}  # by kind and router
         self._rested_at = 0.0
-        self._troubles: list[Event] = []  # all that there were since ``_rested_at``
+        self._troubles: list[Event] = []  # all faults since ``_rested_at``
 
     def restart(self) -> None:
-        """Forget the spells that have ended, and take second 0 for the last rest. Those that go on, and their troubles, stay."""
+        """Discard the ended outages, and treat the cluster as last settled at second 0. Ongoing outages and faults are kept."""
         self.ended.clear()
         self._rested_at = 0.0
 
     def note_trouble(self, event: Event) -> None:
-        """Count a trouble that begins among the causes of every spell until the next rest."""
+        """Record a new fault as a cause of every outage until the cluster settles again."""
         self._troubles.append(event)
 
     def look(self, now: float) -> None:
-        """Begin and end spells after something has changed."""
+        """Start and end outages after a change."""
         wrong = [(self._what_is_wrong(router), router.name) for router in self._stage.cluster.routers]
         for spell in list(self._open.values()):
             if (spell.masters, spell.router) not in wrong:
@@ -70,7 +70,7 @@ class Spells:
                 self._open.setdefault((masters, router), Spell(masters, router, at=now, unrest_at=self._rested_at))
 
     def at_rest(self, now: float) -> None:
-        """Note that the cluster has settled: a trouble that is over causes no later spell."""
+        """Record that the cluster has settled. Faults that have ended cannot cause later outages."""
         for spell in self._open.values():
             spell.lasting = True
             spell.causes += tuple(self._troubles)
@@ -78,7 +78,7 @@ class Spells:
         self._rested_at = now
 
     def end_all(self, now: float) -> None:
-        """End the spells that go on at the end of a history."""
+        """End the outages that are still open at the end of a scenario."""
         for spell in list(self._open.values()):
             self._end(spell, now)
 

@@ -1,15 +1,15 @@
-"""Runs a series of events on a simulated cluster, and shrinks a series that violates an invariant.
+"""Runs a scenario (a sequence of events) on a simulated cluster, and shrinks a scenario that violates an invariant.
 
-    history = run(cluster, events, seed)
-    history.moments     what happened: the events, and each change of state with its reason
-    history.spells      when an address had no master, or two
-    history.violation   the first invariant that did not hold; the history ends there
+    result = run(cluster, events, seed)
+    result.moments     the timeline: the events, and each state change with its reason
+    result.spells      the periods in which a VIP had no master or two masters
+    result.violation   the first violated invariant, which ends the scenario
 
-**Quiet time is skipped.** A cluster has settled when no packet is left to chance, its last announcements are over, and its
-``phase`` has come round again. Each further cycle would repeat that one, so whole cycles are left out up to the next event.
+**Idle time is skipped.** A cluster has settled when no random packet loss is active, its last gratuitous ARPs have been sent,
+and its ``Phase`` repeats. Every further cycle would be identical, so whole cycles are skipped up to the next event.
 
-The clocks of the nodes stand meanwhile, and nothing in a node is touched: they live through a true history with shorter calms.
-So what they forget only after minutes (a master that was late, a rival's announcements) they may still know at the next event.
+The nodes' clocks do not advance meanwhile and their state is not modified, so they run a valid scenario with shorter idle
+periods. State that expires only after minutes (a late master, an address conflict) may thus still exist at the next event.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ from relevo.sim.invariants import Invariant, Violation
 from relevo.sim.outages import Spell, Spells
 
 _LONGEST_CUT: Final = 4
-"""Consecutive events that ``shrink`` tries to leave out at once."""
+"""Maximum number of consecutive events that ``shrink`` tries to remove at once."""
 _PERIODS_TO_REPEAT: Final = 4
-"""Periods of adverts that a cluster gets after its last permitted change, to show that it repeats itself."""
+"""Advert periods after the last permitted change within which the phase of a cluster must repeat."""
 
 
 class Moment(msgspec.Struct, frozen=True):
-    """A line of a timeline: the beginning or end of an ``event``, or the new ``state`` of the instance of a ``router``."""
+    """A timeline entry: the start or end of an ``event``, or the new ``state`` of a node's instance of a ``router``."""
 
     at: float
     node: str
@@ -50,23 +50,23 @@ class Moment(msgspec.Struct, frozen=True):
 
 
 class History(msgspec.Struct):
-    """What came of some events. Second 0 is when the cluster has settled after its start."""
+    """The result of a scenario. Second 0 is the time at which the cluster has settled after its start."""
 
     moments: list[Moment]
     spells: list[Spell]
     violation: Violation | None
     simulated_s: float
     skipped_s: float
-    """These two add up to the length of the history."""
+    """``simulated_s`` and ``skipped_s`` add up to the length of the scenario."""
 
 
 def run(cluster: Cluster, events: Sequence[Event], seed: int, *, seconds: float = 0.0, skip: bool = True) -> History:
-    """Return the history up to ``seconds``, or until the cluster has settled after the last event. ``seed`` decides losses."""
+    """Run until ``seconds``, or until the cluster has settled after the last event. ``seed`` determines the lost packets."""
     return _Run(Stage(cluster, seed), skip=skip).through(events, seconds)
 
 
 def shrunk(cluster: Cluster, events: Sequence[Event], seed: int, invariant: Invariant) -> tuple[Event, ...]:
-    """Return the events that it takes to violate an invariant. A part that violates another invariant shows another fault."""
+    """Return a minimal subset of the events that violates the same invariant. Another violation would be a different bug."""
 
     def fails(part: Sequence[Event]) -> bool:
         violation = run(cluster, part, seed).violation
@@ -76,7 +76,7 @@ def shrunk(cluster: Cluster, events: Sequence[Event], seed: int, invariant: Inva
 
 
 def shrink(events: Sequence[Event], fails: Callable[[Sequence[Event]], bool]) -> tuple[Event, ...]:
-    """Leave out events for as long as the rest still ``fails``."""
+    """Remove events for as long as the remaining scenario still ``fails``."""
     kept = tuple(events)
     while (smaller := next(filter(fails, _shortened(kept)), None)) is not None:
         kept = smaller
@@ -84,7 +84,7 @@ def shrink(events: Sequence[Event], fails: Callable[[Sequence[Event]], bool]) ->
 
 
 def _shortened(events: tuple[Event, ...]) -> Iterator[tuple[Event, ...]]:
-    """Yield the series that lack some consecutive events, the shortest first: each try costs a whole history."""
+    """Yield the scenarios with some consecutive events removed. The shortest come first, as each try costs a whole run."""
     for count in range(_LONGEST_CUT, 0, -1):
         for first in range(len(events) - count + 1):
             yield events[:first] + events[first + count :]
@@ -101,11 +101,11 @@ class _Edge(NamedTuple):
 def _edges(events: Sequence[Event]) -> list[_Edge]:
     beginnings = [_Edge(event.at, event, begins=True) for event in events]
     ends = [_Edge(event.at + event.lasts_s, event, begins=False) for event in events]
-    return sorted(beginnings + ends, key=lambda edge: edge.at)  # stable: an event that takes no time begins before it ends
+    return sorted(beginnings + ends, key=lambda edge: edge.at)  # stable, so an instantaneous event starts before it ends
 
 
 class _Run:
-    """Drives a stage through one history, and shows every change to the judge and to the record of spells."""
+    """Runs one scenario, and passes every change to the invariant checker and the outage tracker."""
 
     def __init__(self, stage: Stage, *, skip: bool) -> None:
         self._stage = stage
@@ -118,14 +118,14 @@ class _Run:
         self._spells = Spells(stage)
         self._moments: list[Moment] = []
 
-        self._ahead_s = 0.0  # of ``now``, compared with the clock of the nodes
+        self._ahead_s = 0.0  # offset of ``now`` from the nodes' clock
         self._skipped_s = 0.0
-        self._changed_at = 0.0  # when an event came, or an address or a state changed
-        self._has_unseen_change = False  # set while a host executes effects, and looked at when it is done
+        self._changed_at = 0.0  # time of the last event, address change or state change
+        self._has_unseen_change = False  # set while a host executes effects, and checked afterwards
 
     @property
     def now(self) -> float:
-        """The second of the history. Unlike the clock of the nodes, it leaves out the start and includes skipped time."""
+        """Scenario time. Unlike the nodes' clock, it excludes the start-up and includes skipped time."""
         return self._stage.simulation.now + self._ahead_s
 
     def through(self, events: Sequence[Event], seconds: float) -> History:
@@ -138,8 +138,8 @@ class _Run:
                 self._act(edge.event, begins=edge.begins)
             self._settle(math.inf)
             self._advance(seconds)
-        except Exception as error:  # as a violation it gets a seed and a timeline, and shrinks like any other
-            self._judge.violate(Invariant.RUNS, self.now, f"the simulation ended with {error!r}: a fault of Relevo")
+        except Exception as error:  # report it as a violation, so that it gets a seed and a timeline and is shrunk
+            self._judge.violate(Invariant.RUNS, self.now, f"the simulation failed with {error!r}, which is a bug in Relevo")
         self._spells.end_all(self.now)
         simulated_s = self.now - self._skipped_s
         return History(self._moments, self._spells.ended, self._judge.violation, simulated_s, self._skipped_s)
@@ -150,11 +150,11 @@ class _Run:
             self._stage.start(host)
         self._look()
         self._settle(math.inf)
-        if self._judge.violation is None:  # the start is no part of the history, unless it fails
+        if self._judge.violation is None:  # the start-up is excluded from the scenario unless it fails
             self._forget_start()
 
     def _forget_start(self) -> None:
-        """Make the present second 0, and keep only the state in which each instance has come to rest."""
+        """Reset the scenario time to 0, and keep only the settled state of each instance."""
         self._ahead_s = -self._stage.simulation.now
         self._changed_at += self._ahead_s
         self._spells.restart()
@@ -180,7 +180,7 @@ class _Run:
         router = self._stage.cluster.router_of(node, effect.name)
         if router is None:  # no other node has this instance
             return
-        # Most addresses of nodes are made up, and would tell a reader nothing.
+        # Show node names, because most node addresses are generated and mean nothing to the user.
         reason = " ".join(self._node_names.get(word, word) for word in str(effect.reason).split())
         text = f"{effect.name} is {effect.state}: {reason}"
         self._moments.append(Moment(self.now, node, text, router=router.name, state=effect.state))
@@ -195,10 +195,10 @@ class _Run:
     # -- time --------------------------------------------------------------------------------------------------
 
     def _advance(self, until: float) -> None:
-        """Go on to the second ``until``, and skip what is quiet on the way."""
+        """Advance to second ``until``, skipping idle time."""
         cycle_s = self._settle(until)
         if cycle_s and self._skip:
-            skipped_s = max(0.0, until - self.now) // cycle_s * cycle_s  # whole cycles: the next event meets the same phase
+            skipped_s = max(0.0, until - self.now) // cycle_s * cycle_s  # whole cycles preserve the phase
             self._ahead_s += skipped_s
             self._skipped_s += skipped_s
         self._simulate(until)
@@ -206,10 +206,10 @@ class _Run:
     def _settle(self, until: float) -> float | None:
         """Simulate whole periods until a phase repeats, and return the length of that cycle; ``None`` if none does in time."""
         if any(event.trouble is Trouble.LOSS for event in self._stage.troubles):
-            return None  # each packet is left to chance, so no period tells what the next will do
+            return None  # with random packet loss no period predicts the next
         limit = self.now + self._judge.limits.unrest_s + _PERIODS_TO_REPEAT * self._period_s
         self._simulate(min(until, self._changed_at + self._announcing_s - self._period_s))
-        # A phase from before the last change does not count, so the time of that change is a part of the key.
+        # The key includes the time of the last change, so that earlier phases do not match.
         seen_at: dict[tuple[float, Phase | None], float] = {(self._changed_at, phase_of(self._stage)): self.now}
         while self.now + self._period_s <= until and self._judge.violation is None:
             self._simulate(self.now + self._period_s)
@@ -222,7 +222,9 @@ class _Run:
             seen_at[self._changed_at, phase] = self.now
             if self.now > limit:
                 self._judge.look(self.now)
-                self._judge.violate(Invariant.SETTLES, self.now, "the cluster does not come to rest, though nothing happens")
+                self._judge.violate(
+                    Invariant.SETTLES, self.now, "the cluster keeps changing state although no fault starts or ends"
+                )
         return None
 
     def _simulate(self, until: float) -> None:
@@ -232,14 +234,13 @@ class _Run:
                 self._look()
 
 
-# Recognises that a simulated cluster repeats itself, so that ``history`` can skip quiet time.
+# Cycle detection, which allows idle time to be skipped.
 #
-# A cluster that is left alone only sends adverts and restarts timers. Its *phase* is all on which the next change of state
-# depends, with times counted from the present. If the phase is the same after whole periods of the adverts, it will be so for
-# ever.
+# An idle cluster only sends adverts and restarts timers. Its *phase* is all the state on which the next transition depends, with
+# times relative to the present. If the phase repeats after a whole number of advert periods, it repeats for ever.
 #
-# Whoever gives a VRRP machine a new timer, or new memory that decides a transition, adds it to ``InstancePhase``. Otherwise the
-# transition is skipped, which ``test_skipping_quiet_time_changes_nothing`` looks for.
+# Any new timer or variable of the VRRP state machine that affects a transition must be added to ``InstancePhase``. Otherwise the
+# transition is skipped, which ``test_skipping_idle_time_does_not_change_the_result`` checks.
 
 
 _DIGITS: Final = 6
@@ -247,15 +248,15 @@ _DIGITS: Final = 6
 
 
 class InstancePhase(NamedTuple):
-    """What the next change of one instance depends on."""
+    """The state on which the next transition of one instance depends."""
 
     state: State
     priority: int
     master_address: str
     waiting: Waiting | None
-    vouched: object  # the master that beats tell of
-    timer_s: float | None  # what is left of its timer; ``None`` if no timer can change its state
-    delayed_s: float | None  # how much of ``preempt_delay`` has passed, while it waits for that
+    vouched: object  # the master that heartbeats confirm
+    timer_s: float | None  # remaining time of its timer; ``None`` if no timer can change its state
+    delayed_s: float | None  # elapsed part of ``preempt_delay``, while it waits for that
 
 
 Phase = tuple[InstancePhase, ...]
@@ -268,12 +269,12 @@ def period_s(cluster: Cluster) -> float:
 
 
 def announcing_s(cluster: Cluster) -> float:
-    """Return how long after a change a master may still announce its addresses a second time. No phase shows that."""
+    """Return how long after a change a master may still repeat its gratuitous ARPs. The phase does not include this."""
     return max(max(instance.garp.delay_s, instance.garp.lower_prio_delay_s) for instance in cluster.instances())
 
 
 def phase_of(stage: Stage) -> Phase | None:
-    """Return the phase of the daemons that run; ``None`` while ``interface_up_down_delays`` holds back a change of a link."""
+    """Return the phase of the running daemons; ``None`` while ``interface_up_down_delays`` is delaying a link change."""
     phase: list[InstancePhase] = []
     for node, host in stage.hosts.items():
         director = stage.director(node)
@@ -286,14 +287,14 @@ def phase_of(stage: Stage) -> Phase | None:
 
 
 def _instance_phases(director: Director, now: float) -> Iterator[InstancePhase]:
-    # A member of a group that asks for mastery goes on asking, wherever its timer is.
+    # A sync group member that has requested the MASTER state keeps requesting it, regardless of its timer.
     asking = {name for group in director.virtual_routers.groups.machines.values() for name in group.asking}
     for name, router in director.routers.items():
         machine, due = router.machine, router.deadline()
         timer_s = delayed_s = None
         if due is not None and machine.state is not State.MASTER and name not in asking and not _is_held_by_beats(machine):
             timer_s = round(due - now, _DIGITS)
-        if machine.waiting is Waiting.DELAY:  # between a higher and a lower master the delay begins anew with every advert
+        if machine.waiting is Waiting.DELAY:  # with both a higher and a lower master, every advert restarts the delay
             delayed_s = round(now - (machine.preemption.lower_since or 0.0), _DIGITS)
         yield InstancePhase(
             machine.state, machine.priority, machine.master_address, machine.waiting, machine.vouched, timer_s, delayed_s
@@ -301,7 +302,7 @@ def _instance_phases(director: Director, now: float) -> Iterator[InstancePhase]:
 
 
 def _is_held_by_beats(machine: VrrpMachine) -> bool:
-    """Whether beats keep a backup from taking over, however often its timer fires."""
+    """Whether heartbeats prevent a backup from taking over, however often its timer fires."""
     master = machine.vouched
     if not machine.defers or master is None:
         return False

@@ -1,6 +1,6 @@
-"""The service side of a simulated host: a balancer, real servers that go up and down, and a table.
+"""The balancer side of a simulated host: a balancer, real servers that go up and down, and a service table.
 
-It has a clock of its own, and needs no LAN: what a server answers is a function of the test, asked when a probe ends.
+It has its own clock and needs no LAN. The test supplies a function that gives the result of each probe when it ends.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ Answers = Callable[[Check], bool]
 
 
 class ServiceHost:
-    """Drives a balancer on a virtual clock. ``answers`` says whether the server passes a check now.
+    """Drives a balancer on a virtual clock. ``answers`` returns whether the server currently passes a check.
 
-    ``draw`` spreads the first checks in time; by default they all begin at once. The table is one that other programs may use
-    too, as the kernel's is: what a test puts there by itself must stay.
+    ``draw`` staggers the first checks; by default they all start at once. Like the kernel's, the table is shared with other
+    programs, so entries that a test adds must be preserved.
     """
 
     def __init__(self, answers: Answers, draw: Callable[[], float] = lambda: 0.0, now: float = 0.0) -> None:
@@ -50,19 +50,19 @@ class ServiceHost:
         start = BalancerStart(name="", started_at=0.0)
         self.recorder = BalancerRecorder(start, self.recording, draw=draw, utc=lambda: self.now)
         self.balancer = self.recorder.balancer
-        self.effects: list[Effect] = []  # what a real balancer tells others, oldest first
-        self.table: dict[object, ServiceState] = {}  # the data plane, by the keys of services
+        self.effects: list[Effect] = []  # the balancer's outgoing messages, oldest first
+        self.table: dict[object, ServiceState] = {}  # the data plane, by service key
         self._answers = answers
-        self._probes: list[tuple[float, int, CheckKey, Check]] = []  # a heap: end, order, and what is checked
+        self._probes: list[tuple[float, int, CheckKey, Check]] = []  # a heap: end time, order, key, check
         self._order = count()
-        self._operations: list[Operation] = []  # on the table, since the last configuration
+        self._operations: list[Operation] = []  # table operations since the last configuration
 
     def plan(self, configuration: Configuration) -> list[Step]:
-        """Return what a reload would do."""
+        """Return the steps that a reload would take."""
         return rehearse_balancer(self.balancer, configuration, list(self.table.values()), self.now, shared=True)
 
     def configure(self, configuration: Configuration) -> list[Step]:
-        """Start with a configuration, or reload one; return what that did."""
+        """Start with a configuration, or reload one; return the steps taken."""
         before, observed = BalancerBefore(self.balancer), list(self.table.values())
         effects = self.recorder.receive(UseConfiguration(configuration), self.now)
         self._operations.clear()
@@ -70,7 +70,7 @@ class ServiceHost:
         return balancer_steps(before, effects, self._operations, observed, self.balancer)
 
     def run(self, until: float) -> None:
-        """Process every event up to then."""
+        """Process all events up to ``until``."""
         while (time := self._next()) <= until:
             self.now = max(self.now, time)
             while self._probes and self._probes[0][0] <= self.now:

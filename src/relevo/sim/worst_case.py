@@ -1,11 +1,11 @@
-"""The worst that happens to one cluster in many random histories.
+"""Collects the worst results of many random scenarios for one cluster.
 
     survey = Survey(list(cluster.nodes), not_known(cluster))
     for seed in range(100):
         survey.add(cluster, seed)
-    survey.costs["crash"][Masters.NONE].longest_s       # the longest time without a master that a crash has cost
+    survey.costs["crash"][Masters.NONE].longest_s       # the longest time without a master after a crash
 
-A ``Survey`` is what ``relevo simulate --json`` prints, so the names of its fields and of their types are promised.
+``relevo simulate --json`` prints a ``Survey``, so its field names, including nested ones, are a stable interface.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from relevo.sim.outages import Masters, Spell
 from relevo.sim.scenario import History, Moment, run, shrunk
 
 TROUBLES: Final = tuple(trouble for trouble in Trouble if trouble is not Trouble.EDIT)
-"""The troubles that a survey draws. An edit of the priorities would make the files another cluster."""
+"""The faults that are injected. Changing priorities is excluded, because the result would describe a different cluster."""
 SEVERAL: Final = "several"
-"""The key of ``costs`` for spells with more than one cause."""
+"""The key in ``costs`` for outages with more than one cause."""
 _PARTING: Final = (Trouble.CUT, Trouble.CUT_IN, Trouble.CUT_OUT, Trouble.FILTER, Trouble.LOSS, Trouble.KILL)
-"""Adverts are missing though the node that should send them has the address, or is otherwise well."""
+"""Faults that suppress the adverts of a node that still has the VIP or is otherwise healthy."""
 
 
 class Longest(msgspec.Struct, frozen=True):
-    """The longest spell of a kind. ``adverts_lost``: among its causes is one that keeps adverts from a node that runs."""
+    """The longest outage of a kind. ``adverts_lost`` is true if one of its causes blocks the adverts of a running node."""
 
     masters: Masters
     adverts_lost: bool
@@ -42,14 +42,14 @@ class Longest(msgspec.Struct, frozen=True):
 
 
 class Cost(msgspec.Struct):
-    """The longest spell of a kind that one trouble has caused; ``until_mended`` if any lasted as long as the trouble."""
+    """The longest outage of a kind that one fault has caused. ``until_mended`` is true if any lasted until the repair."""
 
     longest_s: float = 0.0
     until_mended: bool = False
 
 
 class Violated(msgspec.Struct, frozen=True):
-    """A violation with the history of the events that it takes; ``events`` is their number."""
+    """A violation, with the timeline of the minimal scenario that causes it. ``events`` is the number of its events."""
 
     violation: Violation
     seed: int
@@ -58,7 +58,7 @@ class Violated(msgspec.Struct, frozen=True):
 
 
 class Survey(msgspec.Struct):
-    """What the histories so far have shown. ``costs`` are by trouble; ``violated`` is the first of the ``violations``."""
+    """The results of the scenarios so far. ``costs`` is keyed by fault; ``violated`` is the first of the ``violations``."""
 
     nodes: list[str]
     not_known: list[str]
@@ -71,14 +71,14 @@ class Survey(msgspec.Struct):
     violations: int = 0
     violated: Violated | None = None
     timeline: list[Moment] = []
-    """All that happened, where one seed was asked for."""
+    """The complete timeline, if a single seed was requested."""
 
     def add(self, cluster: Cluster, seed: int) -> History:
-        """Run the history of a seed, and take it into account."""
+        """Run the scenario for a seed and add its results."""
         events = random_events(cluster, seed, troubles=TROUBLES)
         history = run(cluster, events, seed, seconds=HISTORY_S)
         happened = dict.fromkeys(moment.event for moment in history.moments if moment.event is not None)
-        for event in happened:  # a trouble that has cost nothing gets its row too
+        for event in happened:  # a fault that caused no outage gets a row too
             self._costs_of(event.trouble)
         for spell in history.spells:
             self._note_cost(spell)
@@ -104,7 +104,7 @@ class Survey(msgspec.Struct):
         cost.until_mended |= spell.lasting
 
     def _note_length(self, spell: Spell, history: History, seed: int, *, adverts_lost: bool) -> None:
-        """Keep a spell with its timeline, if it is the longest of its kind."""
+        """Keep an outage with its timeline if it is the longest of its kind."""
         kind = spell.masters, adverts_lost
         kinds = {(longest.masters, longest.adverts_lost): longest for longest in self.longest}
         if kind not in kinds or spell.lasts_s > kinds[kind].lasts_s:
@@ -115,18 +115,18 @@ class Survey(msgspec.Struct):
 def _loses_adverts(cluster: Cluster, spell: Spell) -> bool:
     causes = {event.trouble for event in spell.causes}
     are_signed = any(instance.auth_hmac for router in cluster.routers for instance in router.instances.values())
-    return not causes.isdisjoint(_PARTING) or (are_signed and Trouble.CLOCK in causes)  # a signed advert has the time
+    return not causes.isdisjoint(_PARTING) or (are_signed and Trouble.CLOCK in causes)  # authenticated adverts carry a timestamp
 
 
 def _shortest(cluster: Cluster, events: tuple[Event, ...], seed: int, violation: Violation) -> Violated:
-    """Return a violation with the history of only those events that it takes."""
+    """Return a violation with the timeline of only those events that are needed to cause it."""
     needed = shrunk(cluster, events, seed, violation.invariant)
     history = run(cluster, needed, seed)
     return Violated(history.violation or violation, seed, len(needed), history.moments)
 
 
 def _timeline(spell: Spell, history: History) -> list[Moment]:
-    """Return the causes of a spell, and the changes of its router from the last rest before it to its end."""
+    """Return the causes of an outage, and its router's state changes from the last settled state to the end of the outage."""
     before = (moment for moment in history.moments if moment.at <= spell.at + spell.lasts_s + 1e-6)
     return [
         moment
@@ -136,21 +136,21 @@ def _timeline(spell: Spell, history: History) -> list[Moment]:
 
 
 def not_known(cluster: Cluster) -> list[str]:
-    """Return what a simulation of this cluster does not know, and what it assumes instead."""
+    """Return the limitations of simulating this cluster, and the assumptions that are made."""
     alone = [
-        f"{instance.name} is in {name} alone: no node takes it over, and it is not judged"
+        f"failover of {instance.name}: it exists only in {name}, so it is not checked"
         for name, node in cluster.nodes.items()
         for instance in node.configuration.vrrp_instances
         if not any(router.instances.get(name) is instance for router in cluster.routers)
     ]
     has_beats = any(node.link_of_beats() for node in cluster.nodes.values())
-    directors = "your directors: they are in the order of the files, every gateway answers, and so does a fence_script, at once"
+    directors = "your directors: addresses are assigned in file order, every gateway replies, and a fence_script succeeds at once"
     return [
         *alone,
-        "your scripts: none runs; trackers and BFD are well until an event says otherwise, and their time to notice comes on top",
-        "your machines: they take no time, have equal keys, and the interfaces that the files name are up; own addresses that "
-        "the files do not name are made up, and the last file wins a tie",
-        "your switches: a packet takes 1 ms, a port forwards at once, and clients believe every announcement",
+        "your scripts: none is run; trackers and BFD are up until a fault is injected, and their detection time is not included",
+        "your hosts: processing takes no time, all keys match, and the configured interfaces are up; local addresses that "
+        "are not in the files are generated, and the last file wins a priority tie",
+        "your switches: a packet takes 1 ms, a port forwards at once, and clients accept every gratuitous ARP",
         *([directors] if has_beats else []),
-        "your routes, virtual servers and connections: relevo lab drill tries those",
+        "your routes, virtual servers and connections: test these with relevo lab drill",
     ]
