@@ -1,7 +1,7 @@
-"""Every place of the source that warns, and what becomes of its warning: ``python -m tests.list_warning_sites``.
+"""Lists every warning site in the source, and how it is reported: ``python -m tests.list_warning_sites``.
 
-A warning is a condition, a line about one, or an incident that is over (``relevo.fsm.reporting``). Any other way to a line of
-such a severity is ``UNTOLD``: the log would know more than ``relevo status``.
+A warning must be a problem, a log line about a problem, or an incident (``relevo.fsm.reporting``). Any other log line of warning
+severity is ``UNTOLD``: it would appear in the log but not in ``relevo status``.
 """
 
 from __future__ import annotations
@@ -17,26 +17,26 @@ import relevo
 from relevo.model.problems import Kind, Mishap
 
 SOURCE: Final = Path(relevo.__file__).parent
-UNTOLD: Final = "UNTOLD"
+UNTOLD: Final = "UNREPORTED"
 WAYS: Final = {
-    "Hold": "condition, held",
-    "hold_if": "condition, held",
-    "hold_these": "condition, held",
-    "limited": "condition, held",
-    "Condition.of": "condition, shown by the state",
-    "Symptom": "line about a condition",
+    "Hold": "problem, raised",
+    "hold_if": "problem, raised",
+    "hold_these": "problem, raised",
+    "limited": "problem, raised",
+    "Condition.of": "problem, derived from state",
+    "Symptom": "log line about a problem",
     "Incident": "incident",
     "own_fault": "incident",
 }
 IMPLIED: Final = {"limited": [Kind.PROCESS_LIMITED], "own_fault": [Mishap.OWN_FAULT]}
 MEANS: Final = ("fsm/reporting.py", "node/problem_registry.py", "alerts/journal.py")
-"""Modules that make the lines of conditions and incidents, and write them."""
+"""Modules that build and write the log lines of problems and incidents."""
 COMMANDS: Final = ("cli/", "compat/", "lab/", "speakers/exabgp_process.py", "daemon/launch.py")
-"""Programs that answer a person on standard error, before there is a daemon or beside it."""
+"""Programs that write to standard error for a user, before the daemon starts or outside it."""
 
 
 class Place(NamedTuple):
-    """A statement that warns: its way, and the kinds that it names."""
+    """A statement that warns, with its reporting mechanism and the kinds that it refers to."""
 
     at: str
     way: str
@@ -44,13 +44,13 @@ class Place(NamedTuple):
 
     def __str__(self) -> str:
         said = (f"{kind}: {kind.sentence if isinstance(kind, Kind) else kind.why_over}" for kind in self.kinds)
-        return f"{self.at:<42} {self.way:<30} {' | '.join(said) or 'of the kind that it is given'}"
+        return f"{self.at:<42} {self.way:<30} {' | '.join(said) or 'kind chosen at run time'}"
 
 
 def places(name: str, text: str) -> Iterator[Place]:
-    """Yield the places of a module."""
+    """Yield the warning sites of a module."""
     tree = ast.parse(text)
-    # Findings of a configuration have a ``Severity`` of their own, and are no lines of the log.
+    # Configuration diagnostics have their own ``Severity``, and are not log lines.
     logs = "from relevo.severity import" in text
     told: set[ast.AST] = set()
     for node in ast.walk(tree):  # a call comes before its arguments
@@ -82,9 +82,9 @@ def _warns(node: ast.AST, called: str, *, logs: bool, speaks: bool) -> bool:
 
 
 def everywhere() -> list[Place]:
-    """Return the places of the whole source."""
+    """Return the warning sites of the whole source."""
     modules = {str(path.relative_to(SOURCE)): path for path in sorted(SOURCE.rglob("*.py"))}
-    # ``build.py`` runs when the package is made.
+    # ``build.py`` runs only when the package is built.
     running = {
         name: path for name, path in modules.items() if name not in MEANS and not name.endswith(("build.py", "build_objects.py"))
     }
@@ -94,4 +94,4 @@ def everywhere() -> list[Place]:
 if __name__ == "__main__":
     listed = everywhere()
     counts = ", ".join(f"{count} {way}" for way, count in Counter(place.way for place in listed).most_common())
-    sys.stdout.write("\n".join([*map(str, listed), f"{len(listed)} places: {counts}", ""]))
+    sys.stdout.write("\n".join([*map(str, listed), f"{len(listed)} sites: {counts}", ""]))

@@ -1,6 +1,6 @@
-"""How work grows with the size of what it is done to.
+"""Measures how work grows with input size.
 
-It is counted in instructions of Python, so that neither the machine nor its load matters.
+Work is counted in Python bytecode instructions, so that the result does not depend on the host or its load.
 """
 
 import sys
@@ -31,10 +31,10 @@ def steps(body: Callable[[], object]) -> int:
 
 
 def grows_evenly(work: Callable[[int], Callable[[], object]], times: int = 1) -> bool:
-    """Whether each further thing costs as much as the former ones; ``work`` makes what is counted for a number of things.
+    """Whether the cost is linear. ``work`` returns the function to measure for a given number of items.
 
-    There are ``times`` as many things as usual: a look at each costs little beside what else is done for one.
+    ``times`` multiplies the sizes, to expose a quadratic term that is small compared with the other work per item.
     """
-    work(SIZES[0])()  # what is imported and remembered once is no part of it
+    work(SIZES[0])()  # warm up imports and caches
     first, second, third = (steps(work(times * size)) for size in SIZES)
-    return third - second < 2.05 * (second - first)  # exactly twice is usual
+    return third - second < 2.05 * (second - first)  # linear growth gives exactly 2

@@ -1,4 +1,4 @@
-"""A daemon on loopback addresses, for tests of what asks one. Only those tests wait for its modules to be imported."""
+"""Fixtures for a daemon on loopback addresses. Imports are lazy, so that only the tests that use them pay for them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def served_port() -> Iterator[int]:
-    """A port at which the first real server listens, and the second does not."""
+    """A port on which only the first real server listens."""
     from tests.unit.in_process_daemon import FIRST, real_server
 
     (number,) = free_ports(1)
@@ -26,7 +26,7 @@ def served_port() -> Iterator[int]:
 
 @pytest.fixture
 def running(tmp_path: Path, served_port: int) -> Iterator[Running]:
-    """A daemon that has both real servers in service, as it checks none."""
+    """A daemon without health checks, so that both real servers are in service."""
     from tests.unit.in_process_daemon import FIRST, SECOND, Running, servers, service
 
     with Running(tmp_path, service(served_port, FIRST, SECOND, check="")) as daemon:

@@ -1,4 +1,4 @@
-"""Stands in for the supervisor to whom something is said."""
+"""A fake for the supervisor's reporting function."""
 
 import time
 
@@ -7,7 +7,7 @@ from relevo.node.problem_registry import Ledger
 
 
 class Heard(list):
-    """Called as ``say``; it is then the lines of the log, and ``held`` the conditions that last, as sentences."""
+    """A ``say`` callback that collects log lines. ``held`` lists the active problems as sentences."""
 
     def __init__(self):
         super().__init__()

@@ -1,6 +1,6 @@
-"""The whole program in a fork of the test's process: a command takes milliseconds, and a daemon a tenth of a second.
+"""Runs Relevo in a fork of the test's process: a command takes milliseconds, and a daemon starts in a tenth of a second.
 
-It has what the tests have imported. So what depends on imports and on memory is for tests that start another Python.
+The fork inherits the tests' imports, so tests of imports or memory use must start a new interpreter instead.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from relevo.observe.snapshot import Snapshot
 
 VIRTUAL, FIRST, SECOND = "127.0.41.100", "127.0.41.11", "127.0.41.12"
 LIMIT_S = 5.0
-"""For what takes a tenth of a second on an idle machine."""
+"""Timeout for operations that take a tenth of a second on an idle host."""
 Result = TypeVar("Result")
 
 
@@ -42,7 +42,7 @@ class Ran(NamedTuple):
 
 
 def begin(words: Sequence[object], out: int, err: int, inside: int = 0) -> int:
-    """Begin ``relevo`` with these words and standard descriptors; return its process."""
+    """Start ``relevo`` with these arguments and standard descriptors, and return its PID."""
 
     def program() -> None:
         libc.die_with_parent(signal.SIGTERM)
@@ -67,9 +67,9 @@ def begin(words: Sequence[object], out: int, err: int, inside: int = 0) -> int:
 
 
 def status_of(pid: int) -> int:
-    """Wait for the end of a process; one that does not end is killed."""
+    """Wait for a process to exit, and kill it after the timeout."""
     try:
-        return os.waitstatus_to_exitcode(until(lambda: (end := os.waitpid(pid, os.WNOHANG))[0] and end, "the end")[1])
+        return os.waitstatus_to_exitcode(until(lambda: (end := os.waitpid(pid, os.WNOHANG))[0] and end, "process exit")[1])
     except AssertionError:
         os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)
@@ -77,7 +77,7 @@ def status_of(pid: int) -> int:
 
 
 def relevo(*words: object) -> Ran:
-    """Run a command to its end."""
+    """Run a command to completion."""
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
         status = status_of(begin(words, out.fileno(), err.fileno()))
         out.seek(0)
@@ -87,7 +87,7 @@ def relevo(*words: object) -> Ran:
 
 @contextlib.contextmanager
 def following(*words: object) -> Iterator[Callable[[], list[str]]]:
-    """Run a command that does not end by itself; yield a function that returns its lines so far."""
+    """Run a command that does not exit by itself, and yield a function that returns its output lines so far."""
     with tempfile.NamedTemporaryFile() as output:
         pid = begin(words, output.fileno(), output.fileno())
         try:
@@ -98,16 +98,16 @@ def following(*words: object) -> Iterator[Callable[[], list[str]]]:
 
 
 def until(look: Callable[[], Result], what: str = "") -> Result:
-    """Return what a function returns as soon as that is something."""
+    """Poll a function until it returns a true value, and return that value."""
     ends_at = time.monotonic() + LIMIT_S
     while not (seen := look()):
-        assert time.monotonic() < ends_at, f"not within {LIMIT_S:g} s: {what}"
+        assert time.monotonic() < ends_at, f"timed out after {LIMIT_S:g} s waiting for: {what}"
         time.sleep(0.005)
     return seen
 
 
 class Running:
-    """``relevo run`` with a text as its file, in ``folder``, until the end of the ``with`` block."""
+    """Runs ``relevo run`` with this configuration text in ``folder``, until the end of the ``with`` block."""
 
     def __init__(self, folder: Path, text: str) -> None:
         folder.mkdir(exist_ok=True)
@@ -143,7 +143,7 @@ class Running:
         return relevo(*words, "--run-dir", self.run_dir)
 
     def shows(self, look: Callable[[Snapshot], Any]) -> Snapshot:
-        """Return the first snapshot of which something is true. What it looks for need not be there before."""
+        """Return the first snapshot that satisfies a predicate. A ``LookupError`` in the predicate means "not yet"."""
 
         def showing() -> Snapshot | None:
             assert "Traceback" not in self.log()
@@ -163,7 +163,7 @@ class Running:
 
 
 def instance(port: int, more: str = "", node: int = 1) -> str:
-    """Return an instance of one of two nodes, of which the first has the higher priority."""
+    """Return the VRRP instance of one of two nodes. Node 1 has the higher priority."""
     return f"""
         vrrp_instance V {{
             interface lo
@@ -194,7 +194,7 @@ def servers(snapshot: Snapshot) -> dict[str, bool]:
 
 
 class Greeting(socketserver.BaseRequestHandler):
-    """Says the address of its server, and keeps the connection until the client ends it."""
+    """Sends the server's address, and keeps the connection open until the client closes it."""
 
     def handle(self) -> None:
         with contextlib.suppress(OSError):
@@ -217,6 +217,6 @@ def real_server(address: str, port: int) -> Iterator[None]:
 
 @contextlib.contextmanager
 def connection(address: str, port: int) -> Iterator[tuple[socket.socket, str]]:
-    """Yield a connection through a virtual server, and the real server that it has got."""
+    """Yield a connection through a virtual server, and the address of the real server that accepted it."""
     with socket.create_connection((address, port), LIMIT_S) as client:
         yield client, client.recv(100).decode()

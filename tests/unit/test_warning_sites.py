@@ -1,4 +1,4 @@
-"""No warning goes to the log alone."""
+"""Every warning is also reported outside the log."""
 
 import pytest
 
@@ -8,10 +8,10 @@ from tests.list_warning_sites import UNTOLD, everywhere, places
 HEAD = "from relevo.severity import Severity\n"
 
 
-def test_each_warning_is_a_condition_or_an_incident_and_each_kind_is_said_somewhere():
+def test_every_warning_is_a_problem_or_incident_and_every_kind_is_used():
     listed = everywhere()
     assert [place.at for place in listed if place.way == UNTOLD] == [], "see relevo.fsm.reporting"
-    # The kinds of a service, and of a rival, are chosen before the condition is made.
+    # The kinds for a service and for an address conflict are chosen before the problem is created.
     said = {kind for place in listed for kind in place.kinds} | {Kind.SERVICE_ON_SORRY_SERVER, Kind.ADDRESS_TAKEN}
     assert {*Kind, *Mishap} - said == set()
 
@@ -28,5 +28,5 @@ def test_each_warning_is_a_condition_or_an_incident_and_each_kind_is_said_somewh
         'sys.stderr.write("no room")',
     ],
 )
-def test_a_warning_for_the_log_alone_is_found(statement):
+def test_log_only_warning_is_detected(statement):
     assert {place.way for place in places("daemon/new.py", HEAD + statement)} == {UNTOLD}

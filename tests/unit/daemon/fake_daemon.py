@@ -1,4 +1,4 @@
-"""A daemon for a part that is tested alone: it notes what the part says."""
+"""A fake daemon for testing a component alone. It records the component's output."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from relevo.planes.registry import Choice
 
 
 class House(Daemon):
-    """Stands in for the supervisor. ``other`` is what ``find`` finds."""
+    """A fake supervisor. ``find`` always returns ``other``."""
 
     def __init__(self, folder: Path, other: Any = None) -> None:
         super().__init__(Options("-", folder, folder), Configuration())
@@ -33,7 +33,7 @@ class House(Daemon):
         self.lines.append(text)
 
     def tell(self, news: object) -> None:
-        if not isinstance(news, Said):  # those are in ``lines``, and in the ledger
+        if not isinstance(news, Said):  # reports are in ``lines`` and in the problem registry
             self.news.append(news)
 
     def find(self, kind: type[Any]) -> Any:
@@ -46,7 +46,7 @@ class House(Daemon):
 
 
 class Told:
-    """Stands in for a running process, and its channel: it notes what is sent."""
+    """A fake worker process and channel. It records the messages that are sent to it."""
 
     def __init__(self, pid: int = 1) -> None:
         self.pid = pid

@@ -1,4 +1,4 @@
-"""Messages between supervisor and workers: the same messages in the same order for any split of the stream."""
+"""The channel between supervisor and workers delivers the same messages in order, however the stream is split."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def pieces(stream: bytes, cuts: list[int]) -> list[bytes]:
 
 
 @given(st.lists(FROM_WORKER, max_size=8), st.lists(st.integers(0, 10_000), max_size=30))
-def test_a_stream_cut_anywhere_gives_the_messages_in_order(messages: list[FromWorker], cuts: list[int]) -> None:
+def test_stream_split_anywhere_yields_the_messages_in_order(messages: list[FromWorker], cuts: list[int]) -> None:
     unpacker: Unpacker[FromWorker] = Unpacker(FromWorker)
     stream = b"".join(map(pack, messages))
     assert [m for piece in pieces(stream, cuts) for m in unpacker.feed(piece)] == messages
@@ -67,7 +67,7 @@ def test_a_message_is_complete_with_its_last_byte(messages: list[ToWorker]) -> N
 
 
 @given(st.lists(TO_WORKER, min_size=1, max_size=5), st.integers(1, 20))
-def test_the_beginning_of_a_message_waits_for_its_end(messages: list[ToWorker], missing: int) -> None:
+def test_partial_message_is_buffered(messages: list[ToWorker], missing: int) -> None:
     unpacker: Unpacker[ToWorker] = Unpacker(ToWorker)
     stream = b"".join(map(pack, messages))
     last = pack(messages[-1])
@@ -77,7 +77,7 @@ def test_the_beginning_of_a_message_waits_for_its_end(messages: list[ToWorker], 
 
 
 NESTED = b"\x83\xa4type\xa3Log\xa4text\xa1a\xa5other" + b"\x91" * 100_000 + b"\x90"
-"""A line for the log with a field that nobody reads, nested so deeply that reading past it exhausts the stack."""
+"""A log message with an unknown field that is nested so deeply that skipping it exhausts the stack."""
 
 
 @pytest.mark.parametrize(
@@ -91,14 +91,14 @@ NESTED = b"\x83\xa4type\xa3Log\xa4text\xa1a\xa5other" + b"\x91" * 100_000 + b"\x
         b"\xff\xff\xff\xff",
         frame(NESTED[:40]),
     ],
-    ids=["empty", "reserved", "untyped", "unknown", "nested", "endless", "cut off"],
+    ids=["empty", "reserved", "untyped", "unknown", "nested", "oversized", "truncated"],
 )
-def test_what_is_no_message_is_refused_with_one_error(stream: bytes) -> None:
+def test_invalid_message_raises_unreadable(stream: bytes) -> None:
     with pytest.raises(Unreadable):
         Unpacker(FromWorker).feed(stream)
 
 
-def test_the_director_never_waits_for_a_supervisor_that_does_not_read() -> None:
+def test_vrrp_channel_never_blocks_on_a_supervisor_that_does_not_read() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         channel: DirectorChannel[Any] = DirectorChannel(ours, director.ToWorker)
@@ -116,7 +116,7 @@ def test_the_director_never_waits_for_a_supervisor_that_does_not_read() -> None:
         assert not channel.unsent
 
 
-def test_the_director_sees_what_came_and_then_the_end() -> None:
+def test_vrrp_channel_returns_pending_messages_and_then_eof() -> None:
     ours, theirs = socket.socketpair()
     with ours:
         channel: DirectorChannel[Any] = DirectorChannel(ours, director.ToWorker)
@@ -132,7 +132,7 @@ def test_the_director_sees_what_came_and_then_the_end() -> None:
         assert not channel.unsent
 
 
-def test_a_last_message_is_seen_though_its_sender_is_gone_already() -> None:
+def test_last_message_is_received_after_its_sender_exits() -> None:
     ours, theirs = socket.socketpair()
     with ours:
         channel: AsyncChannel[FromWorker] = AsyncChannel(ours, FromWorker)
@@ -146,7 +146,7 @@ def test_a_last_message_is_seen_though_its_sender_is_gone_already() -> None:
         assert asyncio.run(read()) == [Log("farewell")]
 
 
-def test_what_the_other_side_said_before_it_was_killed_is_seen_by_one_who_talks_to_it() -> None:
+def test_messages_from_a_killed_sender_survive_a_failed_write() -> None:
     ours, theirs = socket.socketpair()
     said: list[FromWorker] = [Log(f"{n} " + "x" * 500) for n in range(200)]
 
@@ -163,7 +163,7 @@ def test_what_the_other_side_said_before_it_was_killed_is_seen_by_one_who_talks_
     assert ours.fileno() == -1
 
 
-def test_two_ends_talk_and_what_was_sent_before_the_loop_is_not_lost() -> None:
+def test_messages_flow_both_ways_including_those_sent_before_open() -> None:
     ours, theirs = socket.socketpair()
 
     async def talk() -> None:
@@ -187,7 +187,7 @@ def test_two_ends_talk_and_what_was_sent_before_the_loop_is_not_lost() -> None:
     asyncio.run(talk())
 
 
-def test_a_message_for_another_worker_is_a_fault_with_its_name_and_the_next_one_is_heard() -> None:
+def test_message_for_another_worker_is_reported_and_skipped() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         channel: DirectorChannel[Any] = DirectorChannel(ours, director.ToWorker)

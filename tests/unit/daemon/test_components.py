@@ -1,4 +1,4 @@
-"""The list of parts: what each line names is there, and every worker runs for those who need it."""
+"""The component list: each entry resolves to its component, and each worker runs when a configuration needs it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SERVICE = "virtual_server 192.0.2.1 80 {{\n protocol TCP\n {} \n}}\n"
 
 
 @pytest.mark.parametrize("entry", WORKERS, ids=lambda entry: entry.name)
-def test_a_line_leads_to_the_part_that_has_it(entry, tmp_path):
+def test_entry_creates_its_component(entry, tmp_path):
     part = entry.make(House(tmp_path))
     assert isinstance(part, WorkerPart)
     assert part.entry is entry
@@ -46,23 +46,24 @@ def test_a_line_leads_to_the_part_that_has_it(entry, tmp_path):
         ("web {\n listen 127.0.0.1 8080\n}\n", "ipvs", ["web"]),
     ],
 )
-def test_a_configuration_has_the_workers_that_it_needs_in_the_order_of_their_start(text, plane, expected):
+def test_configuration_selects_its_workers_in_start_order(text, plane, expected):
     configuration = compile_text(text, "a.conf").configuration
     assert [entry.name for entry in WORKERS if entry.needed(configuration, plane)] == expected
 
 
-def test_roles_are_in_the_order_of_their_users():
+def test_roles_are_sorted_by_uid():
     assert [role.number for role in ROLES] == sorted(role.number for role in ROLES)
 
 
-def test_what_nobody_wants_is_not_in_memory():
+def test_optional_components_are_not_imported():
     script = "import sys, relevo.daemon.supervisor\nprint(*(name for name in sys.modules if name.startswith('relevo.')))"
     loaded = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
-    unwanted = ("web", "discovery", "daemon.web.part", "daemon.bgp.part", "daemon.discovery.part", "daemon.proxy.part", "config")
+    optional = (f"daemon.{name}.component" for name in ("web", "bgp", "discovery", "proxy"))
+    unwanted = ("web", "discovery", "config", *optional)
     assert [name for name in loaded if name.startswith(tuple(f"relevo.{each}" for each in unwanted))] == []
 
 
-# -- a new worker: this is all of it, and a line in the list -----------------------------------------------------------
+# -- a complete new worker, apart from its line in the list ------------------------------------------------------------
 
 ROLE = Role("idler", "relevo-idler", 64900, "waits", families=(socket.AF_UNIX,))
 IDLER = Entry(
@@ -92,8 +93,8 @@ def serve(sock: socket.socket) -> None:
     asyncio.run(run())
 
 
-def test_a_new_worker_needs_its_folder_and_a_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is started, listed, replaced when it dies, and ended, though nothing else in the daemon has its name."""
+def test_new_worker_needs_only_its_package_and_a_list_entry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The worker is started, listed, restarted and stopped, although nothing else in the daemon refers to it."""
     monkeypatch.setattr(supervisors, "PARTS", (*PARTS, IDLER))
     idle = Configuration(global_defs=GlobalDefs(router_id="idle"))
 

@@ -1,4 +1,4 @@
-"""What begins and ends in the ledger reaches the history, the recipients of alerts and the other directors."""
+"""Raised and cleared problems reach the event history, the alert recipients and the peers."""
 
 import asyncio
 import time
@@ -20,7 +20,7 @@ from tests.unit.observe.test_health import node
 
 
 class Watched(House):
-    """A daemon whose only part is that of the conditions. ``state`` is its snapshot."""
+    """A daemon with only the problems component. ``state`` is its snapshot."""
 
     def __init__(self, folder):
         self.alerts = []
@@ -55,21 +55,21 @@ def run(tmp_path, monkeypatch):
     return lambda story: asyncio.run(watched(story))
 
 
-def test_a_thousand_of_one_cause_are_one_event_and_one_alert_at_each_end(run):
+def test_problems_with_one_cause_produce_one_event_and_alert_when_raised_and_cleared(run):
     async def story(daemon):
         for number in range(1000):
             daemon.say(Hold(Kind.NOTIFY_FAILED, f"VI_{number}", "status 1"))
         await until(lambda: daemon.alerts)
         daemon.say(Release(Kind.NOTIFY_FAILED))
         await until(lambda: len(daemon.alerts) == 2)
-        what = "has a script that failed"
-        assert daemon.events() == [("VI_0", state, f"{what} (1000 in all): status 1") for state in ("WARNING", "OVER")]
-        assert daemon.alerts == [(f"Problem {state} - VI_0 {what}", True) for state in ("WARNING", "OVER")]
+        what = "has a failed notify script"
+        assert daemon.events() == [("VI_0", state, f"{what} (1000 affected in total): status 1") for state in ("WARNING", "OVER")]
+        assert daemon.alerts == [(f"Problem {state} - VI_0 has a script that failed", True) for state in ("WARNING", "OVER")]
 
     run(story)
 
 
-def test_no_mail_is_sent_that_the_file_does_not_ask_for_or_that_tells_of_mails(run):
+def test_no_email_without_smtp_alert_or_for_an_email_problem(run):
     async def story(daemon):
         daemon.say(Hold(Kind.ALERTS_LOST, MAILS, "554"))
         await until(lambda: daemon.alerts)
@@ -81,7 +81,7 @@ def test_no_mail_is_sent_that_the_file_does_not_ask_for_or_that_tells_of_mails(r
     run(story)
 
 
-def test_what_the_state_shows_is_told_when_it_has_lasted_and_is_not_shown_twice(run):
+def test_lasting_snapshot_problem_is_published_and_not_duplicated(run):
     async def story(daemon):
         daemon.state = node(reload_error="line 3")
         await until(daemon.events)
@@ -94,7 +94,7 @@ def test_what_the_state_shows_is_told_when_it_has_lasted_and_is_not_shown_twice(
     run(story)
 
 
-def test_a_clock_that_is_set_leaves_a_condition_its_age(run, monkeypatch):
+def test_clock_step_preserves_the_age_of_a_problem(run, monkeypatch):
     async def story(daemon):
         daemon.say(Hold(Kind.PIPE_FAILS, "/run/events", "full"))
         later = time.time() + 86_400
@@ -105,7 +105,7 @@ def test_a_clock_that_is_set_leaves_a_condition_its_age(run, monkeypatch):
     run(story)
 
 
-def test_what_changes_its_state_all_the_time_is_a_condition_in_either_state(run):
+def test_frequent_state_changes_raise_a_flapping_problem(run):
     async def story(daemon):
         for number in range(MAX_CHANGES):
             assert daemon.ledger.present() == []
@@ -115,21 +115,21 @@ def test_what_changes_its_state_all_the_time_is_a_condition_in_either_state(run)
     run(story)
 
 
-def test_incidents_are_events_and_a_flood_of_one_kind_leaves_room_for_others(run):
+def test_incidents_are_events_and_are_rate_limited_per_kind(run):
     async def story(daemon):
         for number in range(1000):
             daemon.say(Incident(f"packet {number}", kind=Mishap.LEFT_OUT))
-        daemon.say(Incident("put back", kind=Mishap.SET_RIGHT))
+        daemon.say(Incident("restored", kind=Mishap.SET_RIGHT))
         assert daemon.events()[MAX_PUBLISHED - 1 :] == [
             ("left_out", "PAST", f"packet {MAX_PUBLISHED - 1}"),
-            ("set_right", "PAST", "put back"),
+            ("set_right", "PAST", "restored"),
         ]
         assert len(daemon.lines) == 1001
 
     run(story)
 
 
-def test_what_a_worker_showed_is_not_over_while_it_does_not_answer(run):
+def test_problem_is_not_cleared_while_its_worker_is_unresponsive(run):
     async def story(daemon):
         daemon.state = node(balancer={"plane_error": "gone"})
         await until(daemon.events)

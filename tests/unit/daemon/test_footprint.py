@@ -1,4 +1,4 @@
-"""What keeps a director small. ``bench/footprint.py`` measures it on a running one."""
+"""Measures that keep the daemon's memory use small. ``bench/footprint.py`` measures it on a running daemon."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from relevo.host import libc
 from relevo.planes.ebpf import syscall
 
 NOT_IN_THE_SUPERVISOR = (
-    # Of the command line, and of workers that load them after the fork.
+    # Used by the command line, or by workers that import them after the fork.
     "aiosmtplib click dns email http jinja2 pyroute2 rich starlette uvicorn",
     "relevo.alerts.outbox relevo.alerts.spool relevo.fsm.mail_queue",
     "relevo.compat relevo.config relevo.lab relevo.sim relevo.web",
@@ -27,7 +27,7 @@ def printed_by(script: str) -> list[str]:
     return subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
 
 
-def test_the_supervisor_loads_nothing_that_only_others_need():
+def test_supervisor_does_not_import_modules_of_other_processes():
     imports = "import sys, relevo.daemon.supervisor, relevo.planes.ebpf.plane"
     loaded = printed_by(f"{imports}; print(*sys.modules)")
     assert sorted(set(loaded) & set(" ".join(NOT_IN_THE_SUPERVISOR).split())) == []
@@ -65,15 +65,15 @@ print(len({malloc(40) // 4096 for _ in range(1000)}))
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the figure is that of glibc's allocator")
-def test_after_the_gaps_are_filled_small_allocations_lie_side_by_side():
-    # Beside the same without it: a process that has compiled its modules just now has several times as many gaps.
+def test_filling_heap_gaps_makes_small_allocations_contiguous():
+    # Compare with a baseline: a process that has just compiled its modules has several times as many gaps.
     (without,) = printed_by(PAGES_OF_ALLOCATIONS.replace("libc.fill_heap_gaps()", ""))
     (pages,) = printed_by(PAGES_OF_ALLOCATIONS)
     assert int(pages) < 0.75 * int(without)
 
 
 @pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="Python 3.12 counts no references to names")
-def test_an_emptied_cache_of_methods_holds_no_name():
+def test_emptied_method_cache_holds_no_name():
     name = sys.intern("looked_up_" + "once")
     hasattr(type("Thing", (), {}), name)
     references = sys.getrefcount(name)

@@ -1,4 +1,4 @@
-"""What the daemon does around its workers: PID files, and the rules of ``no_accept``."""
+"""Host setup by the daemon: PID files, and the rules of ``no_accept``."""
 
 import asyncio
 
@@ -12,7 +12,7 @@ from relevo.node.vrrp.effects import LocalAddresses
 from tests.unit.daemon.fake_daemon import House
 
 
-def test_who_reads_a_pid_file_finds_a_whole_number_while_it_changes(tmp_path):
+def test_pid_file_is_replaced_atomically(tmp_path):
     house = House(tmp_path)
     file = tmp_path / "vrrp.pid"
     house.options = replace(house.options, pid_files={"director": file})
@@ -24,7 +24,7 @@ def test_who_reads_a_pid_file_finds_a_whole_number_while_it_changes(tmp_path):
     assert file.read_text() == "7\n"
 
 
-def test_a_pid_file_that_cannot_be_written_is_named_and_stops_nothing(tmp_path):
+def test_unwritable_pid_file_raises_a_problem(tmp_path):
     house = House(tmp_path)
     house.options = replace(house.options, pid_files={"director": tmp_path / "none" / "vrrp.pid"})
     PidFiles(house).hear(Started("director", 7))
@@ -48,8 +48,8 @@ vrrp_instance VI {
 """
 
 
-def test_another_table_of_no_accept_takes_the_place_of_the_former_one(tmp_path, monkeypatch):
-    """Rules that nobody removes would outlive the daemon, and keep whoever has the address later from being reached."""
+def test_new_no_accept_table_replaces_the_previous_one(tmp_path, monkeypatch):
+    """Leftover rules would survive the daemon, and block traffic to the address when it is used later."""
     tables = {}
 
     async def apply(settings, addresses):

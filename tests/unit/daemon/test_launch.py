@@ -1,4 +1,4 @@
-"""The process that reads the command line, and the daemon that it hands over to."""
+"""The process that parses the command line, and the daemon that it starts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ launch.hand_over(launch.Start(Options("-", Path("/"), Path("/")), Configuration(
 """
 
 
-def test_who_hands_over_to_a_daemon_that_was_ended_meanwhile_says_nothing() -> None:
+def test_parser_exits_silently_if_the_daemon_was_killed() -> None:
     done = subprocess.run([sys.executable, "-c", ALONE], capture_output=True, text=True, check=False, timeout=60)
     assert (done.returncode, done.stderr) == (0, "")
 
@@ -31,17 +31,17 @@ from relevo.daemon.launch import _go_into_background
 from relevo.host.processes.fork import fork
 
 leave = _go_into_background()
-print("not for those who wait", file=sys.stderr, flush=True)
+print("must not reach the caller", file=sys.stderr, flush=True)
 fork(lambda: time.sleep(60), "relevo-worker", [])
 if sys.argv[1] == "dies":
     os._exit(7)
-leave("last words\\n", int(sys.argv[1]))
+leave("start result\\n", int(sys.argv[1]))
 """
 
 
-@pytest.mark.parametrize(("how", "status", "said"), [("0", 0, "last words\n"), ("1", 1, "last words\n"), ("dies", 1, "")])
-def test_who_starts_a_daemon_in_the_background_waits_for_it_alone_and_gets_its_status(how: str, status: int, said: str) -> None:
-    """The output ends although workers go on."""
+@pytest.mark.parametrize(("how", "status", "output"), [("0", 0, "start result\n"), ("1", 1, "start result\n"), ("dies", 1, "")])
+def test_daemonising_waits_only_for_the_daemon_and_returns_its_status(how: str, status: int, output: str) -> None:
+    """The output is closed although workers keep running."""
     command = [sys.executable, "-c", BACKGROUND, how]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
-    assert (done.returncode, done.stderr) == (status, said)
+    assert (done.returncode, done.stderr) == (status, output)

@@ -1,4 +1,4 @@
-"""A whole daemon in a network namespace: what it sets in the kernel, keeps there, and takes away."""
+"""A complete daemon in a network namespace: the kernel state that it sets, maintains and removes."""
 
 from __future__ import annotations
 
@@ -44,21 +44,21 @@ def placed() -> list[bool]:
 
 
 @pytest.mark.parametrize(("keyword", "link"), [("", "eth0"), ("use_vmac", "vrrp.41")])
-def test_a_master_has_what_it_declares_while_it_has_a_carrier_and_leaves_nothing(tmp_path: Path, keyword: str, link: str) -> None:
+def test_master_maintains_addresses_routes_and_rules_and_removes_them(tmp_path: Path, keyword: str, link: str) -> None:
     shell("ip addr add 10.4.0.1/24 dev eth0")
     with Running(tmp_path, FILE % keyword) as daemon:
-        until(lambda: all(placed()), "all is placed")
+        until(lambda: all(placed()), "address, route and rule are set")
         assert IGMP.read_text() == "0\n"
         for removal in (f"addr del 10.4.0.100/24 dev {link}", "rule del priority 77"):
             shell(f"ip {removal}")
             until(lambda: all(placed()), f"{removal} is undone")
         shell("ip link set eth0 down")
         daemon.becomes("FAULT")
-        until(lambda: not any(placed()), "all is removed")
+        until(lambda: not any(placed()), "address, route and rule are removed")
     assert (any(placed()), "vrrp.41" in shell("ip link"), IGMP.read_text()) == (False, False, "1\n")
 
 
-def test_of_two_on_a_cable_one_has_the_address_also_while_its_director_is_replaced(tmp_path: Path) -> None:
+def test_only_one_node_has_the_vip_even_during_a_vrrp_process_restart(tmp_path: Path) -> None:
     def holders() -> list[str]:
         return [line.split()[1] for line in shell("ip -o addr").splitlines() if "10.4.0.100/" in line]
 
@@ -79,9 +79,9 @@ def test_of_two_on_a_cable_one_has_the_address_also_while_its_director_is_replac
         until(lambda: holders() == ["eth1"], "the second has it")
 
 
-def test_directors_that_know_each_other_compare_their_services(tmp_path: Path) -> None:
+def test_peers_compare_their_services(tmp_path: Path) -> None:
     def text(name: str, directors: str, port: int) -> str:
-        """Each takes the first of the addresses that it has, and in one namespace both have both."""
+        """Each node uses the first listed address that is local, and in one namespace both are."""
         return f"global_defs {{\nrouter_id {name}\ndirectors {directors}\n}}\n{service(port, FIRST, check='')}"
 
     for number in (1, 2):

@@ -1,4 +1,4 @@
-"""The part of a configuration that a command line asks for."""
+"""The effect of command-line options on a configuration."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ TEXT = """
 
 @pytest.mark.parametrize(("scope", "vrrp", "services"), [(Scope.ALL, 1, 1), (Scope.VRRP, 1, 0), (Scope.SERVICES, 0, 1)])
 @pytest.mark.parametrize(("option", "namespace"), [("", "red"), ("blue", "blue")])
-def test_trackers_and_static_addresses_go_with_vrrp_and_an_option_comes_before_the_file(
+def test_scope_selects_blocks_and_the_namespace_option_overrides_the_file(
     scope: Scope, vrrp: int, services: int, option: str, namespace: str
 ) -> None:
     part = part_of(compile_text(TEXT, "file").configuration, Options("file", Path(), Path(), scope=scope, net_namespace=option))
@@ -47,7 +47,7 @@ def test_trackers_and_static_addresses_go_with_vrrp_and_an_option_comes_before_t
 
 
 @pytest.mark.parametrize(("apart", "runtime", "state"), [("", "run", "state"), ("two", "run-two", "state/two")])
-def test_only_a_daemon_with_a_name_evades_another_and_then_holds_its_own_folders(
+def test_only_a_named_daemon_switches_to_its_own_directories_and_locks_them(
     tmp_path: Path, apart: str, runtime: str, state: str
 ) -> None:
     def second() -> tuple[list[Path], list[bool]]:
@@ -59,10 +59,10 @@ def test_only_a_daemon_with_a_name_evades_another_and_then_holds_its_own_folders
     assert in_child(second) == (
         [tmp_path / runtime, tmp_path / state],
         [False, False],
-    )  # a folder is held to the end of the process
+    )  # a directory stays locked until the process exits
 
 
 @pytest.mark.parametrize(("option", "umask"), [(None, 0o077), (0o027, 0o027), (0, 0)])
-def test_the_umask_of_the_command_line_comes_before_that_of_the_file(option: int | None, umask: int) -> None:
+def test_umask_option_overrides_the_file(option: int | None, umask: int) -> None:
     configuration = compile_text("global_defs {\numask 077\n}\n", "file").configuration
     assert part_of(configuration, Options("file", Path(), Path(), umask=option)).global_defs.processes.umask == umask

@@ -1,4 +1,4 @@
-"""The supervisor's side of the proxy plane."""
+"""The supervisor's side of the proxy data plane."""
 
 import asyncio
 import platform
@@ -12,18 +12,18 @@ from relevo.planes.proxy.messages import Unserved
 from tests.unit.daemon.fake_daemon import House
 
 
-def test_the_log_says_once_that_python_relays_and_why(tmp_path, monkeypatch):
+def test_python_relay_fallback_is_logged_once_with_its_cause(tmp_path, monkeypatch):
     monkeypatch.setattr(platform, "machine", lambda: "riscv64")
     house = House(tmp_path)
     part = ProxyPart(house)
-    for _ in range(2):  # a reload says nothing new
+    for _ in range(2):  # a reload does not log it again
         part.match(Configuration())
-    why = "there is none for riscv64"
-    assert house.lines == [f"data plane proxy: it relays in Python, at a lower rate, without its compiled relay: {why}"]
+    why = "architecture riscv64 is not supported"
+    assert house.lines == [f"data plane proxy: cannot load the compiled relay, using the slower Python relay: {why}"]
 
 
 @pytest.mark.parametrize(("server", "before", "meanwhile"), [("10.0.0.1", 2, 1), ("10.0.0.1", 0, 0), ("127.0.0.2", 2, 2)])
-def test_ports_of_closed_connections_are_used_again_until_the_stop(lone_host, tmp_path, server, before, meanwhile):
+def test_tcp_tw_reuse_is_enabled_until_the_stop(lone_host, tmp_path, server, before, meanwhile):
     PORT_REUSE.write_text(str(before))
     servers = (RealServer(endpoint=Endpoint(server, 80)),)
     service = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=servers)
@@ -35,7 +35,7 @@ def test_ports_of_closed_connections_are_used_again_until_the_stop(lone_host, tm
 
 
 @pytest.mark.parametrize(("family", "address"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
-def test_a_client_whose_datagram_got_no_server_is_refused(lone_host, tmp_path, family, address):
+def test_datagram_without_a_server_is_rejected(lone_host, tmp_path, family, address):
     with socket.socket(family, socket.SOCK_DGRAM) as service, socket.socket(family, socket.SOCK_DGRAM) as client:
         service.bind((address, 53))
         client.connect((address, 53))

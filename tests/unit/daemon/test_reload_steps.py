@@ -1,4 +1,4 @@
-"""The supervisor's part of a reload: its own steps, what the log repeats, and the file that says that it reads."""
+"""The supervisor's share of a reload: its own steps, their log lines, and the ``reload_file`` marker."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ from relevo.model.plan import Do, Step
         (["director"], ["director"], []),
     ],
 )
-def test_processes_that_start_or_end_are_steps(roles: list[str], wanted: list[str], expected: list[tuple[Do, str]]) -> None:
+def test_started_and_stopped_processes_are_steps(roles: list[str], wanted: list[str], expected: list[tuple[Do, str]]) -> None:
     steps = own_steps(Configuration(), Configuration(), roles, wanted)
     assert [(step.do, step.name) for step in steps] == expected
 
 
-def test_the_log_repeats_only_what_no_worker_has_said() -> None:
+def test_supervisor_logs_only_steps_that_workers_do_not() -> None:
     steps = [Step(Do.ADD_ADDRESS, "10.0.0.9/24 dev eth0"), Step(Do.ADD_SERVER, "x"), Step(Do.EDIT_CHECK, "c", "retry 1 → 2")]
     assert unlogged(steps) == ["add address 10.0.0.9/24 dev eth0", "edit check c: retry 1 → 2"]
 
 
-def test_the_marker_is_there_and_empty_while_the_configuration_is_read(tmp_path: Path) -> None:
+def test_reload_file_exists_and_is_empty_during_the_read(tmp_path: Path) -> None:
     marker, said = tmp_path / "reading", list[str]()
     marker.write_text("from another program")
     with pytest.raises(KeyError), being_read(str(marker), lambda incident: said.append(incident.text)):

@@ -1,4 +1,4 @@
-"""A whole daemon on loopback addresses, as any user may run it: what its parts do together."""
+"""A complete unprivileged daemon on loopback addresses: the components working together."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def workers(snapshot: Snapshot) -> dict[str, int]:
     return {worker.role: worker.pid for worker in snapshot.workers if worker.answered}
 
 
-def test_clients_get_the_servers_that_pass_their_checks_and_are_not_taken_out(tmp_path: Path, port: int) -> None:
+def test_clients_reach_only_healthy_servers_that_are_not_drained(tmp_path: Path, port: int) -> None:
     def served() -> set[str]:
         with connection(VIRTUAL, port) as (_, one), connection(VIRTUAL, port) as (_, other):
             return {one, other}
@@ -67,7 +67,7 @@ def test_clients_get_the_servers_that_pass_their_checks_and_are_not_taken_out(tm
     assert not (daemon.run_dir / "control.sock").exists()
 
 
-def test_a_reload_does_what_its_plan_says_and_a_refused_one_nothing(tmp_path: Path, port: int) -> None:
+def test_reload_matches_its_plan_and_a_rejected_reload_changes_nothing(tmp_path: Path, port: int) -> None:
     with Running(tmp_path, instance(port) + service(port, FIRST, check="")) as daemon:
         before = daemon.becomes("MASTER")
         with connection(VIRTUAL, port):
@@ -87,7 +87,7 @@ def test_a_reload_does_what_its_plan_says_and_a_refused_one_nothing(tmp_path: Pa
     assert (workers(after), after.reload_error, after.reloaded_at > before.reloaded_at) == (workers(before), "", True)
 
 
-def test_the_plan_of_a_first_source_keeps_the_servers_as_its_reload_does(tmp_path: Path, port: int) -> None:
+def test_plan_matches_the_reload_that_adds_the_first_discovery_source(tmp_path: Path, port: int) -> None:
     (tmp_path / "servers").write_text(f"{FIRST}\n")
     with Running(tmp_path, service(port, FIRST, check="")) as daemon:
         daemon.shows(lambda snapshot: snapshot.balancer.services and servers(snapshot)[FIRST])
@@ -96,9 +96,7 @@ def test_the_plan_of_a_first_source_keeps_the_servers_as_its_reload_does(tmp_pat
         assert daemon.ask(schema.Reload()).steps == plan.steps != []
 
 
-def test_workers_come_and_go_with_what_the_file_needs_and_systemd_hears_of_each_step(
-    tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_reloads_start_and_stop_workers_and_notify_systemd(tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(tmp_path / "systemd"))
         systemd.settimeout(5)
@@ -122,7 +120,7 @@ def test_workers_come_and_go_with_what_the_file_needs_and_systemd_hears_of_each_
             daemon.ended()
 
 
-def test_a_dead_worker_has_a_successor_that_goes_on_where_it_was(tmp_path: Path, port: int) -> None:
+def test_dead_workers_are_replaced_and_resume_their_state(tmp_path: Path, port: int) -> None:
     with Running(tmp_path, instance(port) + service(port, FIRST, SECOND)) as daemon:
         daemon.becomes("MASTER")
         former = workers(daemon.shows(lambda snapshot: servers(snapshot) == {FIRST: True, SECOND: False}))
@@ -135,21 +133,25 @@ def test_a_dead_worker_has_a_successor_that_goes_on_where_it_was(tmp_path: Path,
         assert not {event.state for event in daemon.ask(schema.Events(after=known)).events} & {"BACKUP", "UP"}
 
 
-def test_a_master_hands_over_takes_back_and_leaves_to_its_peer_at_its_end(tmp_path: Path, port: int) -> None:
+def test_planned_failover_failback_and_takeover_at_stop(tmp_path: Path, port: int) -> None:
     with Running(tmp_path / "2", instance(port, node=2)) as second:
         with Running(tmp_path / "1", instance(port)) as first:
             first.becomes("MASTER")
             second.shows(lambda snapshot: snapshot.director.instances[0].master_priority == 151)
             assert [second.relevo("failover", name).status for name in ("V", "nonesuch")] == [1, 1]
-            assert first.relevo("failover", "V") == (0, "V is handed over\n", "")
+            assert first.relevo("failover", "V") == (0, "planned failover of V completed\n", "")
             first.becomes("BACKUP")
             second.becomes("MASTER")
-            assert first.relevo("failover", "V", "--back") == (0, "priorities decide about V again\n", "")
+            assert first.relevo("failover", "V", "--back") == (
+                0,
+                "planned failover of V cleared: the node with the highest priority becomes master\n",
+                "",
+            )
             second.becomes("BACKUP")
         assert second.becomes("MASTER").director.instances[0].priority_zero_received
 
 
-def test_trackers_and_scripts_of_checks_reach_those_that_depend_on_them(tmp_path: Path, port: int) -> None:
+def test_trackers_and_misc_checks_affect_priority_and_servers(tmp_path: Path, port: int) -> None:
     weight, well = tmp_path / "weight", tmp_path / "well"
     trackers = f"""
         global_defs {{
@@ -178,7 +180,7 @@ def test_trackers_and_scripts_of_checks_reach_those_that_depend_on_them(tmp_path
         daemon.shows(lambda snapshot: snapshot.director.instances[0].priority == 151 - 5 + 10 + 20 and servers(snapshot)[FIRST])
 
 
-def test_scripts_run_before_and_after_all_else_and_signals_have_private_files_written(tmp_path: Path, port: int) -> None:
+def test_startup_and_shutdown_scripts_run_and_signals_write_private_dumps(tmp_path: Path, port: int) -> None:
     settings = f"""
         global_defs {{
             script_user {pwd.getpwuid(os.getuid()).pw_name}
@@ -207,7 +209,7 @@ def test_scripts_run_before_and_after_all_else_and_signals_have_private_files_wr
     assert (tmp_path / "stopped").exists()
 
 
-def test_the_web_worker_answers_who_has_the_token(tmp_path: Path, port: int) -> None:
+def test_web_process_requires_the_token(tmp_path: Path, port: int) -> None:
     (token := tmp_path / "token").write_text("sesame-sesame-sesame\n")
     token.chmod(0o600)
     (web,) = free_ports(1)
@@ -227,24 +229,24 @@ def test_the_web_worker_answers_who_has_the_token(tmp_path: Path, port: int) -> 
 
 
 @pytest.mark.parametrize(
-    ("text", "options", "status", "said"),
+    ("text", "options", "status", "expected"),
     [
-        (None, (), 6, "hint: name the file with -f"),
+        (None, (), 6, "hint: specify the configuration file with -f"),
         (instance(1) + "nonsense\n", ("--strict",), 5, "not started"),
         ("net_namespace nonesuch\n", (), 1, "hint: ip netns add nonesuch"),
     ],
     ids=["no file", "strict", "no namespace"],
 )
-def test_a_daemon_that_does_not_start_says_why(
-    tmp_path: Path, text: str | None, options: tuple[str, ...], status: int, said: str
+def test_failed_start_reports_its_cause(
+    tmp_path: Path, text: str | None, options: tuple[str, ...], status: int, expected: str
 ) -> None:
     if text is not None:
         (tmp_path / "file").write_text(text)
     ran = relevo("run", "-l", "-f", tmp_path / "file", "--run-dir", tmp_path / "run", "--state-dir", tmp_path / "state", *options)
-    assert (ran.status, said in ran.err) == (status, True), ran.err
+    assert (ran.status, expected in ran.err) == (status, True), ran.err
 
 
-def test_mails_are_sent_by_a_worker_of_their_own_and_the_last_one_before_the_end(tmp_path: Path, port: int) -> None:
+def test_emails_are_sent_including_the_one_at_stop(tmp_path: Path, port: int) -> None:
     (smtp,) = free_ports(1)
     mailing = f"global_defs {{\nnotification_email {{\nroot@localhost\n}}\nsmtp_server 127.0.0.1 {smtp}\n}}\n"
     server = Controller(inbox := Inbox(), hostname="127.0.0.1", port=smtp, server_hostname="test")
@@ -259,7 +261,7 @@ def test_mails_are_sent_by_a_worker_of_their_own_and_the_last_one_before_the_end
     assert [subject.split()[-1] for subject in inbox.subjects[-2:]] == ["Test", "Stopping"]
 
 
-def test_servers_of_a_file_are_discovered_and_what_was_decided_is_replayed(tmp_path: Path, port: int) -> None:
+def test_file_discovery_works_and_its_recording_replays(tmp_path: Path, port: int) -> None:
     with tempfile.NamedTemporaryFile("w", buffering=1) as listed:  # where the worker's user can read it
         os.fchmod(listed.fileno(), 0o644)
         listed.write(f"{SECOND}:{port}\n")
@@ -274,7 +276,7 @@ def test_servers_of_a_file_are_discovered_and_what_was_decided_is_replayed(tmp_p
     assert (replayed.status, events >= {("MASTER", ""), ("add server", f"{SECOND}:{port}")}) == (0, True), replayed
 
 
-def test_status_says_that_the_daemon_is_stopping_while_its_shutdown_script_runs(tmp_path: Path, port: int) -> None:
+def test_status_reports_stopping_during_the_shutdown_script(tmp_path: Path, port: int) -> None:
     script, begun, go = tmp_path / "shutdown", tmp_path / "begun", tmp_path / "go"
     script.write_text(f"#!/bin/sh\ntouch {begun}\nwhile ! test -e {go}; do sleep 0.01; done\n")
     script.chmod(0o755)
@@ -286,5 +288,5 @@ def test_status_says_that_the_daemon_is_stopping_while_its_shutdown_script_runs(
         ran = daemon.relevo("status")
         go.touch()
         daemon.ended()
-    assert "does not answer" not in ran.out + ran.err
+    assert "is not responding" not in ran.out + ran.err
     assert (ran.status, "the daemon is stopping" in ran.err) == (1, True)

@@ -1,4 +1,4 @@
-"""The table of privileges, tried out: an intruder in each role, as root and as an ordinary user."""
+"""Tests the privilege table with a simulated intruder in each role, as root and as an ordinary user."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ pytestmark = pytest.mark.skipif(
 
 @pytest.fixture
 def files() -> Iterator[dict[str, Path]]:
-    with tempfile.TemporaryDirectory() as folder:  # pytest's own is for its user alone
+    with tempfile.TemporaryDirectory() as folder:  # pytest's directory is private to its user
         Path(folder).chmod(0o755)
         (Path(folder) / "inside").mkdir()
         yield files_in(Path(folder) / "inside")
@@ -83,17 +83,15 @@ def inside(role: Role, files: dict[str, Path], victim: int, *, as_user: bool = F
 
 @pytest.mark.parametrize("role", ROLES, ids=lambda role: f"{role.name}-{len(role.capabilities)}")
 @pytest.mark.parametrize("as_user", [False, True], ids=["root", "user"])
-def test_an_intruder_achieves_nothing(role: Role, as_user: bool, files: dict[str, Path], victim: int) -> None:
+def test_sandbox_blocks_every_attempt(role: Role, as_user: bool, files: dict[str, Path], victim: int) -> None:
     if os.geteuid() != 0 and not as_user:
         pytest.skip("this test is for root")
     assert inside(role, files, victim, as_user=as_user and os.geteuid() == 0) == []
     assert files["open"].read_text() == "#!/bin/sh\n"
 
 
-def test_without_confinement_an_intruder_achieves_much(
-    files: dict[str, Path], victim: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The test can fail."""
+def test_attempts_succeed_without_the_sandbox(files: dict[str, Path], victim: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shows that the previous test can fail."""
     monkeypatch.setattr(landlock, "restrict", os.close)
     assert {"read a file", "write to a file", "make a file"} <= set(inside(mail.ROLE, files, victim))
     monkeypatch.undo()
@@ -103,7 +101,7 @@ def test_without_confinement_an_intruder_achieves_much(
 
 
 def late_imports(module: str) -> set[str]:
-    """Return what functions of a module of ours import when they are called."""
+    """Return the modules that a Relevo module imports inside its functions."""
     found = set()
     source = importlib.util.find_spec(module)
     assert source is not None
@@ -118,11 +116,11 @@ def late_imports(module: str) -> set[str]:
     return found
 
 
-def test_what_the_compiler_imports_late_is_imported_before() -> None:
+def test_compiler_preloads_exactly_its_lazy_imports() -> None:
     rooms = ((config, "relevo.config."), (model, "relevo.model."))
     names = [each.name for room, prefix in rooms for each in pkgutil.walk_packages(room.__path__, prefix)]
     late = set().union(*(late_imports(name) for name in names if name not in NOT_COMPILED))
-    late |= {"random"}  # of the surroundings
+    late |= {"random"}  # imported for the host environment
     assert late == set(COMPILER.modules)
 
 
@@ -132,13 +130,13 @@ def test_every_role_has_a_user_of_its_own() -> None:
     assert len(set(names.values())) == len(set(numbers.values())) == len(names)
 
 
-def test_every_request_that_a_process_may_make_of_an_interface_is_a_question() -> None:
-    """SIOCG… (netdevice(7)). SIOCETHTOOL asks too, and changes a card for those with CAP_NET_ADMIN."""
+def test_allowed_interface_ioctls_are_read_only() -> None:
+    """Only SIOCG… (netdevice(7)). SIOCETHTOOL queries too, but with CAP_NET_ADMIN it can reconfigure a NIC."""
     of_interfaces = {name for name in sandbox.IOCTLS if name.startswith("SIOC")}
     assert {name for name in of_interfaces if not name.startswith("SIOCG")} == set()
 
 
-def test_what_was_opened_before_stays_usable(tmp_path: Path) -> None:
+def test_descriptors_opened_before_the_sandbox_stay_usable(tmp_path: Path) -> None:
     ours, theirs = socket.socketpair()
     (tmp_path / "file").write_text("content")
     with open(tmp_path / "file") as file:
@@ -151,7 +149,7 @@ def test_what_was_opened_before_stays_usable(tmp_path: Path) -> None:
     os.wait()
 
 
-def test_files_that_were_given_to_a_role_can_be_read(tmp_path: Path) -> None:
+def test_files_granted_to_a_role_are_readable(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("content")
     reader, writer = os.pipe()
     if os.fork() == 0:
@@ -166,8 +164,8 @@ def test_files_that_were_given_to_a_role_can_be_read(tmp_path: Path) -> None:
     os.wait()
 
 
-def test_every_codec_that_the_program_names_is_there_before_files_are_out_of_reach() -> None:
-    """A file read with ``encoding="ascii"`` was "Permission denied" in a daemon that is not root: Python looked for the codec."""
+def test_every_used_codec_is_preloaded() -> None:
+    """Otherwise ``encoding="ascii"`` fails with "Permission denied" in a non-root daemon, when Python imports the codec."""
     sources = Path(config.__file__).parents[1].rglob("*.py")
     named = {each for path in sources for each in re.findall(r'(?:encoding=|coding\(|code\()"([a-z0-9_-]+)"', path.read_text())}
     assert {"ascii", "utf-8"} <= named
@@ -180,7 +178,7 @@ def test_every_codec_that_the_program_names_is_there_before_files_are_out_of_rea
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="not root: workers keep this user")
-def test_workers_that_could_not_be_killed_keep_this_user_and_get_their_files(tmp_path: Path) -> None:
+def test_without_cap_kill_workers_keep_the_user_and_own_their_files(tmp_path: Path) -> None:
     def without_cap_kill() -> tuple[int, list[str]]:
         libc.keep_capabilities(SUPERVISOR - {privileges.CAP_KILL})
         sandbox._lacking.cache_clear()
@@ -188,5 +186,5 @@ def test_workers_that_could_not_be_killed_keep_this_user_and_get_their_files(tmp
         return identity(mail.ROLE)[0], sandbox.shortcomings(ROLES)[:1]
 
     os.chown(tmp_path, USER, USER)
-    assert in_child(without_cap_kill) == (0, ["workers keep this user: the daemon lacks CAP_KILL"])
+    assert in_child(without_cap_kill) == (0, ["worker processes run as the daemon's user: missing capabilities CAP_KILL"])
     assert tmp_path.stat().st_uid == 0

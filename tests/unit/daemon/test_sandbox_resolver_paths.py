@@ -1,4 +1,4 @@
-"""Files outside the usual folders that a confined worker needs in order to find and trust others."""
+"""Files outside the usual directories that a confined worker needs for name resolution and certificate verification."""
 
 import os
 
@@ -10,7 +10,7 @@ from relevo.daemon.sandbox import names_elsewhere
 @pytest.mark.parametrize(
     ("target", "readable"), [("/run/connman/resolv.conf", "/run/connman"), ("/run/resolv.conf", "/run/resolv.conf")]
 )
-def test_named_authorities_and_the_place_of_resolv_conf_may_be_read(monkeypatch, target, readable):
+def test_custom_ca_paths_and_the_resolv_conf_target_are_readable(monkeypatch, target, readable):
     monkeypatch.setenv("SSL_CERT_FILE", "/opt/ca.pem")
     monkeypatch.setenv("SSL_CERT_DIR", "/opt/a:/opt/b:")
     with monkeypatch.context() as patched:

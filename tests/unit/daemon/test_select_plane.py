@@ -1,4 +1,4 @@
-"""Which data plane the daemon has: programs for the kernel are tried before anybody counts on them."""
+"""Data plane selection: kernel programs are loaded before the daemon relies on them."""
 
 import asyncio
 import os
@@ -16,7 +16,7 @@ OWNER = (os.getuid(), os.getgid())
 
 
 class Loaded:
-    """A plane that the kernel accepts or refuses."""
+    """A fake data plane that the kernel accepts or rejects."""
 
     def __init__(self, prepare):
         self.prepare = prepare
@@ -31,34 +31,34 @@ def refuse(_):
     [
         (lambda _: None, ""),
         (refuse, "tc.bpf.o: rejected; relevo_tc: invalid func unknown#255"),
-        (lambda _: os._exit(9), "the process that loaded it has died"),
+        (lambda _: os._exit(9), "the process that was loading it died"),
     ],
     ids=["accepted", "refused", "died"],
 )
-def test_a_plane_is_tried_before_anybody_counts_on_it(prepare, why):
+def test_loading_a_plane_returns_why_it_failed(prepare, why):
     assert asyncio.run(refusal(Loaded(prepare), OWNER)) == why
 
 
 @pytest.fixture
 def lines(monkeypatch):
-    """The log of a system that has eBPF and no IPVS, until it is tried."""
+    """The log of a system without IPVS, on which eBPF appears available until it is loaded."""
     monkeypatch.setattr(registry, "_unavailable_reason", lambda name: "no ipvs" if name == "ipvs" else "")
     monkeypatch.setattr(registry, "make", lambda *_: Loaded(refuse))
     return Heard()
 
 
-def test_where_the_kernel_refuses_the_programs_the_proxy_serves_and_the_log_says_why(tmp_path, lines):
+def test_proxy_is_selected_and_logged_if_the_kernel_rejects_ebpf(tmp_path, lines):
     chooser = PlaneChooser(tmp_path, lines)
-    assert asyncio.run(chooser.choose(Configuration())).name == "ebpf", "nothing is served: nothing is loaded"
+    assert asyncio.run(chooser.choose(Configuration())).name == "ebpf", "nothing is loaded without virtual servers"
     assert lines == []
     assert asyncio.run(chooser.choose(SERVED)).name == "proxy"
-    why = "auto: no ipvs; no ebpf: tc.bpf.o: rejected; relevo_tc: invalid func unknown#255"
+    why = "auto: no ipvs; ebpf is unavailable: tc.bpf.o: rejected; relevo_tc: invalid func unknown#255"
     assert lines[0] == f"data plane: proxy ({why})"
-    assert lines.held == [f"data plane proxy does not do all that the file asks for: {why}"]
-    assert registry.choose(SERVED, chooser.refused).name == "proxy", "a reload must not ask for another plane"
+    assert lines.held == [f"data plane proxy cannot apply the full configuration: {why}"]
+    assert registry.choose(SERVED, chooser.refused).name == "proxy", "a reload must not select another data plane"
 
 
-def test_the_plane_that_the_file_names_is_the_one_or_none(tmp_path, lines):
+def test_explicitly_configured_plane_has_no_fallback(tmp_path, lines):
     named = Configuration(virtual_servers=SERVED.virtual_servers, global_defs=GlobalDefs(plane="ebpf"))
     with pytest.raises(PlaneError, match=r"^data_plane ebpf: tc\.bpf\.o: rejected; relevo_tc: invalid func unknown#255$"):
         asyncio.run(PlaneChooser(tmp_path, lines).choose(named))

@@ -1,4 +1,4 @@
-"""The first moments of a daemon: signals and commands that come before it is ready, and the state that it finds."""
+"""Daemon startup: signals and commands that arrive before it is ready, and the state that it finds."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ main()
 
 
 def held_up(folder: Path) -> str:
-    """Return a file whose daemon starts when ``go`` exists, and makes ``waits`` before."""
+    """Return a configuration whose startup script creates ``waits`` and then blocks until ``go`` exists."""
     script = f"/bin/sh -c 'touch {folder}/waits; until test -e {folder}/go; do sleep 0.02; done'"
     return f'{SERVED}global_defs {{\nstartup_script "{script}"\n}}\n'
 
 
 @pytest.mark.parametrize(("module", "words"), [("cli.main", ["run"]), ("compat.keepalived.program", [])])
-def test_a_signal_during_the_first_import_ends_nothing(tmp_path: Path, module: str, words: list[str]) -> None:
+def test_signal_during_the_first_import_is_not_fatal(tmp_path: Path, module: str, words: list[str]) -> None:
     command = [sys.executable, "-c", INTERRUPTED.format(module=f"relevo.{module}"), *words, "--help"]
     assert subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
-def test_the_folder_is_taken_before_the_first_import(tmp_path: Path) -> None:
+def test_run_directory_is_locked_before_the_first_import(tmp_path: Path) -> None:
     script = f"""
 import os, pathlib, sys
 from relevo.cli.main import main
@@ -55,18 +55,18 @@ main()
     assert subprocess.run([sys.executable, "-c", script, "run", "--run-dir", tmp_path], check=False).returncode == 7
 
 
-def test_a_command_says_that_a_daemon_without_a_socket_is_starting(tmp_path: Path) -> None:
+def test_command_reports_that_a_daemon_without_a_socket_is_starting(tmp_path: Path) -> None:
     with pytest.raises(NoAnswer, match="is starting"):
         in_child(lambda: take(tmp_path) and ask(tmp_path, schema.Status(), timeout_s=0.1))
 
 
-def test_signals_and_commands_that_come_early_are_acted_on_when_the_daemon_is_ready(tmp_path: Path) -> None:
+def test_early_signals_and_commands_are_handled_once_the_daemon_is_ready(tmp_path: Path) -> None:
     with Running(tmp_path, held_up(tmp_path)) as daemon:
         until((tmp_path / "waits").exists, "the script")
         for number in (signal.SIGHUP, signal.SIGUSR1):
             os.kill(daemon.pid, number)
         with following("status", "--run-dir", daemon.run_dir) as lines:
-            with pytest.raises(NoAnswer, match="no answer in time"):
+            with pytest.raises(NoAnswer, match=r"no response from the daemon at .*: timed out"):
                 ask(daemon.run_dir, schema.Status(), timeout_s=0.4)
             (tmp_path / "go").touch()
             until(lambda: any("data plane memory" in line for line in lines()), "the answer")
@@ -87,7 +87,7 @@ def test_a_request_waits_until_the_plane_is_chosen(tmp_path: Path, monkeypatch: 
     with Running(tmp_path, SERVED) as daemon:
         until((daemon.run_dir / "control.sock").exists, "the socket")
         try:
-            with pytest.raises(NoAnswer, match="is starting"):
+            with pytest.raises(NoAnswer, match="is still starting"):
                 daemon.ask(schema.Plane())
         finally:
             (tmp_path / "go").touch()
@@ -95,7 +95,7 @@ def test_a_request_waits_until_the_plane_is_chosen(tmp_path: Path, monkeypatch: 
         assert not daemon.ask(schema.Reload()).problems
 
 
-def test_an_instance_that_waits_for_a_script_says_so_and_since_when(tmp_path: Path) -> None:
+def test_instance_waiting_for_a_script_reports_the_reason_and_time(tmp_path: Path) -> None:
     slow = 'vrrp_script slow {\nscript "/bin/sleep 60"\ninterval 90\n}\n'
     with Running(tmp_path, slow + instance(4181, "track_script {\nslow\n}")) as daemon:
         snapshot = daemon.shows(lambda snapshot: "slow" in snapshot.director.instances[0].reason)
@@ -104,7 +104,7 @@ def test_an_instance_that_waits_for_a_script_says_so_and_since_when(tmp_path: Pa
         assert (ran.status, f"V {Kind.STARTING.sentence}" in ran.out) == (3, True)
 
 
-def test_a_second_daemon_is_refused_before_it_runs_a_script(tmp_path: Path) -> None:
+def test_second_daemon_is_rejected_before_it_runs_a_script(tmp_path: Path) -> None:
     scripts = "".join(f'{name}_script "/bin/touch {tmp_path}/ran"\n' for name in ("startup", "shutdown"))
     with Running(tmp_path, SERVED) as daemon:
         daemon.shows(lambda snapshot: snapshot.balancer)

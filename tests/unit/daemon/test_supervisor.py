@@ -1,4 +1,4 @@
-"""The supervisor's loop over its parts."""
+"""How the supervisor drives its components."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def supervisor_in(folder: Path, configuration: Configuration | None = None, **op
     return Supervisor(Options("-", folder, folder, **options), configuration or Configuration())
 
 
-def test_a_worker_that_hung_up_is_not_waited_for(tmp_path: Path) -> None:
+def test_snapshot_does_not_wait_for_a_worker_that_closed_its_channel(tmp_path: Path) -> None:
     async def work() -> tuple[float, bool]:
         supervisor = supervisor_in(tmp_path)
         part = supervisor.find(BalancerPart)
@@ -56,7 +56,7 @@ def test_a_worker_that_hung_up_is_not_waited_for(tmp_path: Path) -> None:
     assert took_s < 0.5
 
 
-def test_a_worker_that_comes_while_others_are_asked_is_in_the_next_status(tmp_path: Path) -> None:
+def test_worker_started_during_a_snapshot_is_not_included(tmp_path: Path) -> None:
     async def work() -> list[str]:
         supervisor = supervisor_in(tmp_path)
         supervisor.find(BalancerPart).process = (asked := Told()).as_process()
@@ -69,7 +69,7 @@ def test_a_worker_that_comes_while_others_are_asked_is_in_the_next_status(tmp_pa
     assert asyncio.run(work()) == ["balancer"]
 
 
-def test_a_burst_of_scripts_that_end_loses_no_signal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_burst_of_script_exits_loses_no_signal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> None:
         supervisor = supervisor_in(tmp_path)
         stopped = asyncio.Event()
@@ -84,10 +84,10 @@ def test_a_burst_of_scripts_that_end_loses_no_signal(tmp_path: Path, monkeypatch
     asyncio.run(work())
 
 
-# -- reloads, restarts and stops at unlucky moments -------------------------------------------------------------------
+# -- races between reloads, restarts and stops ------------------------------------------------------------------------
 
 
-def test_a_server_under_maintenance_that_a_reload_removes_does_not_serve_before(tmp_path: Path) -> None:
+def test_reload_removes_a_server_before_its_maint_override(tmp_path: Path) -> None:
     service = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(SERVER,))
     former = Configuration(virtual_servers=(service,))
     new = Configuration(virtual_servers=(msgspec.structs.replace(service, real_servers=()),))
@@ -107,8 +107,8 @@ def test_a_server_under_maintenance_that_a_reload_removes_does_not_serve_before(
     assert asyncio.run(work()) == [Reload, Orders]
 
 
-def test_a_worker_is_replaced_after_a_reload_and_not_amid_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The web worker may have a client that waits for the end of the reload."""
+def test_worker_is_replaced_only_after_the_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The web process may have a client that is waiting for the reload to finish."""
     service = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TCP, real_servers=(SERVER,))
     served = Configuration(virtual_servers=(service,))
 
@@ -130,11 +130,11 @@ def test_a_worker_is_replaced_after_a_reload_and_not_amid_it(tmp_path: Path, mon
 
 
 @pytest.mark.parametrize(
-    ("stopped", "says"),
-    [(True, "the daemon is stopping"), (False, "the new configuration is used in part only: OSError: no process")],
+    ("stopped", "expected"),
+    [(True, "the daemon is stopping"), (False, "the new configuration was only partially applied: OSError: no process")],
 )
-def test_a_reload_that_a_stop_overtakes_does_nothing_and_one_that_fails_says_so(
-    stopped: bool, says: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_reload_interrupted_by_a_stop_or_an_error_returns_the_cause(
+    stopped: bool, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def work() -> str:
         supervisor = supervisor_in(tmp_path)
@@ -147,19 +147,19 @@ def test_a_reload_that_a_stop_overtakes_does_nothing_and_one_that_fails_says_so(
         monkeypatch.setattr(supervisor, "_use", fail)
         return str(await supervisor.reload())
 
-    assert asyncio.run(work()) == says
+    assert asyncio.run(work()) == expected
 
 
-def test_what_one_part_cannot_take_the_others_hear(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exception_in_one_component_does_not_block_a_broadcast(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     heard, lines = [], []
 
     supervisor = supervisor_in(tmp_path)
     monkeypatch.setattr(supervisor, "log", lambda text, *_: lines.append(text))
     monkeypatch.setattr(supervisor.find(TrackersPart), "hear", fail)
     monkeypatch.setattr(supervisor.find(DirectorPart), "hear", heard.append)
-    supervisor.tell("news")
-    assert "news" in heard
-    assert lines[:1] == ["trackers: str was not processed: OSError: no process"]
+    supervisor.tell("event")
+    assert "event" in heard
+    assert lines[:1] == ["component trackers failed to process str: OSError: no process"]
 
 
 async def _stopped(supervisor: Supervisor) -> int:
@@ -170,9 +170,7 @@ async def _stopped(supervisor: Supervisor) -> int:
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_stop_ends_the_daemon_whatever_goes_wrong_and_leaves_no_address(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: bool
-) -> None:
+def test_stop_completes_despite_errors_and_removes_the_vips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: bool) -> None:
     given_up: list[str] = []
 
     async def fail() -> None:
@@ -181,7 +179,7 @@ def test_a_stop_ends_the_daemon_whatever_goes_wrong_and_leaves_no_address(
     async def work() -> int:
         supervisor = supervisor_in(tmp_path)
         director = supervisor.find(DirectorPart)
-        director._placed = frozenset({(1, "192.0.2.1", 32)})  # of a director that was killed
+        director._placed = frozenset({(1, "192.0.2.1", 32)})  # left by a VRRP process that was killed
         monkeypatch.setattr(director, "given_up", lambda: given_up.append("director"))
         if fails:
             monkeypatch.setattr(supervisor.find(TrackersPart), "end", fail)
@@ -191,10 +189,8 @@ def test_a_stop_ends_the_daemon_whatever_goes_wrong_and_leaves_no_address(
     assert given_up == ["director"]
 
 
-def test_what_was_started_ends_in_reverse_and_a_failure_on_the_way_keeps_nothing_else_from_ending(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Workers, firewall rules and PID files do not outlive a daemon because one of its parts cannot end."""
+def test_components_stop_in_reverse_order_despite_failures(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Workers, firewall rules and PID files must not outlive the daemon because one component fails to stop."""
     ended, lines = [], []
 
     def fails(part: Part) -> Any:
@@ -214,10 +210,10 @@ def test_what_was_started_ends_in_reverse_and_a_failure_on_the_way_keeps_nothing
 
     started = asyncio.run(work())
     assert ended == started[::-1]
-    assert sum("the stop is not complete" in line for line in lines) == len(started)
+    assert sum("cannot stop component" in line for line in lines) == len(started)
 
 
-def test_a_failure_while_traffic_leaves_keeps_the_pid_file_no_longer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pid_file_is_removed_even_if_draining_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def fail() -> None:
         raise OSError("no")
 
@@ -231,7 +227,7 @@ def test_a_failure_while_traffic_leaves_keeps_the_pid_file_no_longer(tmp_path: P
     assert not (tmp_path / "pid").exists()
 
 
-def test_a_pid_file_that_is_a_pipe_stays_one(tmp_path: Path) -> None:
+def test_pid_file_that_is_a_fifo_is_preserved(tmp_path: Path) -> None:
     house, pipe = House(tmp_path), tmp_path / "pipe"
     house.options = Options("-", tmp_path, tmp_path, pid_files={"main": pipe, "director": tmp_path / "pid"})
     part = PidFiles(house)

@@ -1,4 +1,4 @@
-"""Forked workers: the loop that they were forked from, what they say, and what becomes of one that cannot start."""
+"""Forked workers: isolation from the parent's event loop, message handling, and failed starts."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.unit.daemon.fake_daemon import House, Told, until
 ONE_INSTANCE = Configuration(vrrp_instances=(VrrpInstance(name="VI", interface="lo", virtual_router_id=1),))
 
 
-def test_a_fork_leaves_the_loop_s_commands_alone(tmp_path: Path) -> None:
+def test_fork_does_not_disturb_running_commands(tmp_path: Path) -> None:
     """The command runs before, during and after the fork, and its end is noticed."""
     begun, go = tmp_path / "begun", tmp_path / "go"
 
@@ -57,8 +57,8 @@ def test_a_worker_has_a_loop_of_its_own() -> None:
     assert asyncio.run(work()) == 0
 
 
-def test_a_signal_that_a_child_gets_at_once_is_not_told_to_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who ends a worker that has just begun would end the daemon."""
+def test_early_signal_to_a_child_does_not_reach_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise, terminating a worker that has just started would stop the daemon."""
     leave = forks._leave_event_loop
 
     def leave_late() -> None:
@@ -81,14 +81,14 @@ def test_a_signal_that_a_child_gets_at_once_is_not_told_to_its_parent(monkeypatc
 
 
 def says(data: bytes, sock: socket.socket) -> None:
-    """Say something, and wait for the end."""
+    """Send data, and wait for the channel to close."""
     sock.sendall(data)
     sock.recv(1)
 
 
 @pytest.mark.parametrize("data", [b"\xff" * 64, b"\0\0\0\1\xc1", b"\0\0\0\2\x93\1", pack(Synced(True))])
-def test_a_worker_that_sends_what_is_no_message_of_its_own_is_killed(data: bytes) -> None:
-    """Also one that speaks for another: it has been broken into."""
+def test_worker_that_sends_an_invalid_message_is_killed(data: bytes) -> None:
+    """This includes another worker's message type, which means that the worker is compromised."""
     complaints: list[str] = []
 
     async def work() -> int:
@@ -98,11 +98,11 @@ def test_a_worker_that_sends_what_is_no_message_of_its_own_is_killed(data: bytes
             return await end_of(process.pid)
 
     assert asyncio.run(work()) == -9
-    assert "a message that is none" in complaints[0]
+    assert "killed after sending an invalid message" in complaints[0]
     assert data != pack(Synced(True)) or "Synced" in complaints[0]
 
 
-def test_a_message_that_cannot_be_processed_is_logged_and_the_next_one_is_heard(tmp_path: Path) -> None:
+def test_message_handler_error_is_logged_and_the_next_message_is_processed(tmp_path: Path) -> None:
     heard: list[Any] = []
 
     def take(message: Any) -> None:
@@ -114,14 +114,12 @@ def test_a_message_that_cannot_be_processed_is_logged_and_the_next_one_is_heard(
     part.take = take  # type: ignore[method-assign]
     for _ in range(2):
         part._handle(GroupChanged("VG", "MASTER"))
-    assert house.lines == ["director worker: its GroupChanged was not processed: OSError: no process"]
+    assert house.lines == ["VRRP process: failed to process its GroupChanged message: OSError: no process"]
     assert len(heard) == 2
 
 
-def test_a_worker_for_which_there_is_no_process_is_given_up_and_started_later(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Its addresses are not left without adverts, and the daemon does not forget it."""
+def test_fork_failure_suspends_the_worker_and_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its VIPs are not left in place without adverts, and the daemon still retries the start."""
     real, refused = child.fork_connected, []
 
     def refuse_once(*how: Any) -> Any:
@@ -149,9 +147,7 @@ def test_a_worker_for_which_there_is_no_process_is_given_up_and_started_later(
     asyncio.run(work())
 
 
-def test_a_dead_worker_for_which_there_is_no_process_is_not_said_to_be_restarted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_restart_is_not_recorded_as_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: Any) -> Any:
         raise BlockingIOError(11, "Resource temporarily unavailable")
 
@@ -163,14 +159,14 @@ def test_a_dead_worker_for_which_there_is_no_process_is_not_said_to_be_restarted
         part._ready = True
         monkeypatch.setattr(part, "body", lambda: lambda sock: None)
         monkeypatch.setattr(child, "fork_connected", refuse)
-        part._replace(part.process, "was ended by signal 9")
-        assert house.lines[-1].endswith("worker cannot be started: Resource temporarily unavailable: next try in 5 s")
+        part._replace(part.process, "was killed by signal 9")
+        assert house.lines[-1].endswith("VRRP process failed to start (Resource temporarily unavailable): retrying in 5 s")
         return [event.state for event in house.record.history.latest(10)]
 
     assert asyncio.run(work()) == []
 
 
-def test_a_worker_that_nobody_needs_any_more_is_not_renewed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unneeded_worker_is_not_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> None:
         house = House(tmp_path)
         house.configuration = ONE_INSTANCE
@@ -179,7 +175,7 @@ def test_a_worker_that_nobody_needs_any_more_is_not_renewed(tmp_path: Path, monk
         part.start()
         monkeypatch.setattr(part, "depends_on", lambda: "another configuration")
         part.reloaded()
-        house.configuration = Configuration()  # another reload, before it has ended
+        house.configuration = Configuration()  # another reload before the worker has exited
         try:
             await until(lambda: part.process is None)
         finally:
@@ -189,7 +185,7 @@ def test_a_worker_that_nobody_needs_any_more_is_not_renewed(tmp_path: Path, monk
 
 
 @pytest.mark.parametrize("needed", [True, False])
-def test_a_reload_decides_about_a_worker_that_was_given_up_and_the_next_try_starts_no_other(
+def test_reload_supersedes_the_pending_retry_of_a_failed_worker(
     needed: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def work() -> None:
@@ -215,7 +211,7 @@ def test_a_reload_decides_about_a_worker_that_was_given_up_and_the_next_try_star
     asyncio.run(work())
 
 
-def test_a_worker_has_ended_when_its_last_messages_are_processed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_exit_is_handled_after_its_last_messages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     count, heard = 20_000, []
 
     def say_much(sock: socket.socket) -> None:

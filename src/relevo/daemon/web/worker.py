@@ -101,7 +101,7 @@ class Link:
             async with asyncio.timeout(limit_s(request)):
                 answer = await answered
         except TimeoutError:
-            raise NoAnswer("the daemon does not respond") from None
+            raise NoAnswer("the daemon is not responding") from None
         if answer.refused is not None:
             raise answer.refused.as_error()
         return answer.answer

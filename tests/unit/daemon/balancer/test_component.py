@@ -1,4 +1,4 @@
-"""What the supervisor does for the balancer."""
+"""The supervisor's side of the balancer process."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ virtual_server 192.0.2.1 80 {
 
 
 class Range:
-    """Stands in for the groups that may send echo requests."""
+    """A fake ``ping_group_range``."""
 
     def __init__(self):
         self.allowed = False
@@ -51,7 +51,7 @@ class Range:
         self.allowed = False
 
 
-def test_echo_requests_are_allowed_before_servers_are_discovered_that_need_them(monkeypatch, tmp_path):
+def test_ping_is_allowed_before_servers_with_ping_check_are_discovered(monkeypatch, tmp_path):
     part, groups = BalancerPart(House(tmp_path)), Range()
     monkeypatch.setattr(part, "_echo_range", groups)
     for check, allowed in (("PING_CHECK", True), ("TCP_CHECK", False)):
@@ -64,7 +64,7 @@ SERVICE = VirtualServer(endpoint=Endpoint("192.0.2.1", 80), protocol=Protocol.TC
 
 
 class Others:
-    """Stands in for the director and the trackers."""
+    """A fake for the VRRP and tracker components."""
 
     masters = ()
 
@@ -72,8 +72,8 @@ class Others:
         return ()
 
 
-def test_a_next_balancer_knows_which_services_reloads_have_removed(tmp_path: Path) -> None:
-    """The dead one may not have come to it."""
+def test_replacement_worker_gets_the_services_that_reloads_removed(tmp_path: Path) -> None:
+    """The dead worker may not have removed them yet."""
     part = BalancerPart(House(tmp_path, Others()))
     other = msgspec.structs.replace(SERVICE, endpoint=Endpoint("192.0.2.2", 80))
     for services in ((SERVICE, other), (SERVICE,), ()):
@@ -83,13 +83,13 @@ def test_a_next_balancer_knows_which_services_reloads_have_removed(tmp_path: Pat
     assert cast(Any, part.body()).args[0].removed == {*SERVICE.keys}
 
 
-def test_a_next_balancer_has_the_table_of_the_dead_one_and_so_has_its_replay(tmp_path: Path) -> None:
+def test_replacement_worker_and_its_replay_restore_the_table(tmp_path: Path) -> None:
     house = House(tmp_path, Others())
     house.configuration = file(service(*(server(n, tcp(n, alpha=n < 3, retry=0)) for n in (1, 2, 3)), quorum=2, hysteresis=1))
     part = BalancerPart(house)
 
     async def live(*rounds: set[Endpoint]) -> tuple[list[Endpoint], list[bool]]:
-        """Run a worker for some rounds of checks, each with its dead servers; return its table and its replayed quorums."""
+        """Run a worker for some check rounds, each a set of failed servers. Return its table and the replayed quorum states."""
         start, told, plane, memory = cast(Any, part.body()).args[0], Told(), MemoryPlane(), bytearray(SIZE)
         worker = BalancerWorker(start, cast(Any, told), plane, memory)
         for observed in (*start.inputs(), UseConfiguration(start.configuration)):
@@ -110,7 +110,7 @@ def test_a_next_balancer_has_the_table_of_the_dead_one_and_so_has_its_replay(tmp
     assert asyncio.run(live()) == ([at(1), at(3)], [True])
 
 
-def test_a_server_under_maintenance_that_its_source_no_longer_names_does_not_serve_before_it_is_gone(tmp_path: Path) -> None:
+def test_undiscovered_server_is_removed_before_its_maint_override(tmp_path: Path) -> None:
     part, told = BalancerPart(House(tmp_path)), Told()
     part.process = told.as_process()
     part.orders.present = (ServerOrder(SERVICE.name, str(SERVER.endpoint), ServerMode.MAINT),)
@@ -118,15 +118,15 @@ def test_a_server_under_maintenance_that_its_source_no_longer_names_does_not_ser
     assert [type(message) for message in told.sent] == [UseConfiguration, Orders]
 
 
-def test_the_balancer_hears_what_the_program_that_speaks_bgp_has(tmp_path: Path) -> None:
+def test_speaker_report_is_forwarded_to_the_balancer(tmp_path: Path) -> None:
     part, worker = BalancerPart(House(tmp_path)), Told()
     part.process = worker.as_process()
     part.hear(SpeakerReport())
     assert worker.sent == [SpeakerReport()]
 
 
-def test_without_a_balancer_a_reload_complains_of_no_prefixes(tmp_path: Path) -> None:
-    """A daemon for VRRP alone has none, whatever plane its host could have."""
+def test_reload_without_a_balancer_reports_no_prefix_list_problem(tmp_path: Path) -> None:
+    """A VRRP-only daemon has no balancer, whichever data plane its host supports."""
 
     async def work() -> list[str]:
         house = House(tmp_path)

@@ -1,4 +1,4 @@
-"""Checks that are asked once for a plan."""
+"""Health checks that run once for ``relevo plan``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from relevo.model import Endpoint, TcpCheck
 from relevo.model.checks import NEVER, SmtpCheck
 
 
-def test_each_check_has_its_result_and_a_silent_server_keeps_no_plan_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_check_gets_a_result_and_an_unresponsive_server_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dry_run_checks, "TRIAL_S", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as silent, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

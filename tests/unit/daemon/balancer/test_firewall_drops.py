@@ -1,4 +1,4 @@
-"""The balancer keeps when the host's firewall has last dropped a first packet."""
+"""The balancer records when the host's firewall last dropped a connection's first packet."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from relevo.planes.proxy.client import ProxyPlane
 from tests.unit.in_process_daemon import FIRST, Running, service
 
 
-def test_the_snapshot_has_the_time_of_the_last_drop(tmp_path: Path, served_port: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_has_the_time_of_the_last_drop(tmp_path: Path, served_port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     counts = chain([7], repeat(8))
     monkeypatch.setattr(ProxyPlane, "drop_counters", lambda _: {"drop_filtered": next(counts)})
     with Running(tmp_path, service(served_port, FIRST, check="")) as running:
         first = running.shows(lambda snapshot: snapshot.balancer.filtered_at)
         assert first.started_at < first.balancer.filtered_at <= first.taken_at
-        running.ask(schema.Reload())  # time passes, and the plane is looked at again
+        running.ask(schema.Reload())  # time passes, and the data plane is read again
         assert running.ask(schema.Status()).balancer.filtered_at == pytest.approx(first.balancer.filtered_at, abs=0.01)

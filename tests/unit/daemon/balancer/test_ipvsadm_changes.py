@@ -1,4 +1,4 @@
-"""Changes by ``relevo ipvsadm`` on a daemon: it says what it undoes, and does not deny what it leaves."""
+"""Changes made with ``relevo ipvsadm``: the daemon reports those that it reverts, and shows those that it keeps."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ def ipvsadm(running: Running, monkeypatch: pytest.MonkeyPatch, line: str) -> Ran
     return relevo("ipvsadm", *line.split())
 
 
-def test_the_undoing_is_an_incident_and_no_part_of_a_plan(
+def test_reverted_change_is_an_incident_and_not_a_plan_step(
     running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def undone() -> list[str]:
-        return [line for line in running.relevo("events").out.splitlines() if "put back" in line]
+        return [line for line in running.relevo("events").out.splitlines() if "restoring the configured state" in line]
 
     running.relevo("server", "all", SECOND, "weight", 4)
     running.shows(lambda snapshot: snapshot.balancer.services[0].servers[1].weight == 4)
@@ -25,18 +25,19 @@ def test_the_undoing_is_an_incident_and_no_part_of_a_plan(
     server = f"edit server {FIRST}:{served_port} of TCP {VIRTUAL}:{served_port}"
     assert f"table: {server}, NAT, weight 0" in running.relevo("events").out
     assert running.ask(schema.Plan()).steps == []
-    running.ask(schema.Reload())  # the next reconciliation, without the wait for it
-    (incident,) = until(undone)  # the order was none
+    running.ask(schema.Reload())  # triggers the next reconciliation immediately
+    (incident,) = until(undone)  # the override is not an incident
     assert f"{server}: weight 0 → 1" in incident
 
 
-def test_a_service_that_was_added_by_hand_is_known_to_status_and_explain(
+def test_manually_added_service_appears_in_status_and_explain(
     running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     added = f"127.0.41.101:{served_port}"
-    assert "not in the file" not in running.relevo("status").out
+    assert "not configured" not in running.relevo("status").out
     assert ipvsadm(running, monkeypatch, f"-A -t {added}") == (0, "", "")
     for words in (["status"], ["status", added], ["explain", added], ["explain", "127.0.41.101"]):
         ran = running.relevo(*words)
-        assert (ran.status, f"TCP {added}" in ran.out, "not in the file" in ran.out) == (0, True, True), ran
+        note = "in the data plane but not configured" if words[0] == "status" else "not in the configuration"
+        assert (ran.status, f"TCP {added}" in ran.out, note in ran.out) == (0, True, True), ran
     assert added not in running.relevo("status", VIRTUAL).out

@@ -1,4 +1,4 @@
-"""The balancer worker: what it says about a reload whose operations fail, and what it keeps when its plane does not open."""
+"""The balancer process: reporting failed reloads, and its privileges when the data plane cannot be opened."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Channel:
 
 
 async def reload(plane: MemoryPlane) -> StepsTaken:
-    """Reload a balancer with its first service; return what it says."""
+    """Reload a balancer with its first service, and return its response."""
     channel = Channel()
     worker = BalancerWorker(Start(Configuration()), cast(Any, channel), plane, bytearray(SIZE))
     before = BalancerBefore(worker.balancer)
@@ -66,24 +66,24 @@ async def reload(plane: MemoryPlane) -> StepsTaken:
     return channel.answers()[0]
 
 
-def test_a_reload_says_what_it_did() -> None:
+def test_reload_reports_its_steps() -> None:
     said = asyncio.run(reload(MemoryPlane()))
     assert (said.number, said.error) == (7, "")
     assert [step.do for step in said.steps] == [Do.ADD_SERVICE, Do.ADD_SERVER, Do.CHANGE_QUORUM]
 
 
-def test_a_plane_that_fails_is_said_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_data_plane_failure_is_reported_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     async def fail(*_: object) -> None:
         raise PlaneError("the plane is gone")
 
     plane = MemoryPlane()
     monkeypatch.setattr(plane, "apply", fail)
     said = asyncio.run(reload(plane))
-    assert (said.number, said.error) == (7, "the data plane: the plane is gone")
+    assert (said.number, said.error) == (7, "cannot update the data plane: the plane is gone")
 
 
 class Odd(Channel):
-    """Has a message that cannot be processed."""
+    """A channel that delivers a message that cannot be processed."""
 
     async def open(self) -> None:
         pass
@@ -104,28 +104,28 @@ def run(channel: Odd, plane: MemoryPlane) -> None:
 
 
 class Quiet(Odd):
-    """Says nothing."""
+    """A channel that delivers no messages."""
 
     async def messages(self) -> AsyncIterator[Any]:
         await asyncio.Event().wait()
         yield
 
 
-def test_a_worker_that_cannot_look_after_its_table_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_exits_if_the_reconcile_task_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail() -> None:
-        raise OSError("a fault that nobody expects there")
+        raise OSError("an unexpected error")
 
     monkeypatch.setattr(libc, "settle_memory", fail)
-    with pytest.raises(OSError, match="nobody expects"):
+    with pytest.raises(OSError, match="unexpected error"):
         run(Quiet(), MemoryPlane())
 
 
-def test_a_fault_in_what_the_supervisor_says_ends_the_worker_which_is_then_started_again() -> None:
+def test_worker_exits_if_a_message_cannot_be_processed() -> None:
     with pytest.raises(AttributeError):
         run(Odd(), MemoryPlane())
 
 
-def test_a_stop_leaves_the_plane_to_who_is_still_talking_to_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_waits_for_a_pending_kernel_call_before_closing_the_plane(monkeypatch: pytest.MonkeyPatch) -> None:
     plane, asked, said = MemoryPlane(), asyncio.Event(), list[str]()
 
     class Stopping(Odd):
@@ -137,7 +137,7 @@ def test_a_stop_leaves_the_plane_to_who_is_still_talking_to_it(monkeypatch: pyte
         asked.set()
         try:
             await asyncio.sleep(60)
-        finally:  # as ``in_thread``, which ends when the kernel has answered
+        finally:  # like ``in_thread``, which returns only after the kernel has responded
             await asyncio.sleep(0.01)
             said.append("the kernel's answer")
 
@@ -151,8 +151,8 @@ def test_a_stop_leaves_the_plane_to_who_is_still_talking_to_it(monkeypatch: pyte
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root has capabilities to drop")
-def test_a_balancer_whose_plane_does_not_open_drops_capabilities_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It cannot give up its user, because opening the plane later needs root's files."""
+def test_capabilities_are_dropped_even_if_the_plane_cannot_be_opened(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process keeps its user, because opening the data plane later needs root's files."""
     role = ROLES["memory"]
     reader, writer = os.pipe()
     ours, theirs = socket.socketpair()
@@ -175,12 +175,12 @@ def test_a_balancer_whose_plane_does_not_open_drops_capabilities_all_the_same(mo
     os.waitpid(pid, 0)
     ours.close()
     assert int(capabilities) == sum(1 << number for number in role.capabilities)
-    assert lacking == "no: the balancer keeps its user and files, to try again"
+    assert lacking == "no: the balancer process keeps its user and file access so that it can retry"
 
 
 @pytest.mark.parametrize("reloads", [True, False])
-def test_routes_are_not_judged_by_a_table_that_a_reload_is_about_to_fill(reloads: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Servers that a source names postpone nothing: they come all the time, and a dead service must lose its route."""
+def test_routes_are_not_evaluated_while_a_reload_is_pending(reloads: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Discovery updates do not postpone the evaluation: they arrive constantly, and a failed service must lose its route."""
     added = msgspec.structs.replace(SERVICE, endpoint=Endpoint("192.0.2.1", 443))
     new = Configuration(virtual_servers=(SERVICE, added), bgp=Bgp())
     judged: list[Any] = []
@@ -204,7 +204,7 @@ def test_routes_are_not_judged_by_a_table_that_a_reload_is_about_to_fill(reloads
     assert bool(judged) is not reloads
 
 
-def test_the_routes_know_what_the_program_that_speaks_bgp_has_of_them() -> None:
+def test_speaker_report_updates_the_route_state() -> None:
     route = BgpRoute("192.0.2.1/32")
 
     class Speaking(Channel):
@@ -219,7 +219,7 @@ def test_the_routes_know_what_the_program_that_speaks_bgp_has_of_them() -> None:
     assert asyncio.run(work()) == {route}
 
 
-def test_a_reload_that_comes_while_another_is_carried_out_is_answered_later(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reload_that_arrives_during_another_stays_pending(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> None:
         worker = BalancerWorker(Start(Configuration()), cast(Any, channel := Channel()), plane := MemoryPlane(), bytearray(SIZE))
         before, apply = BalancerBefore(worker.balancer), plane.apply
@@ -238,7 +238,7 @@ def test_a_reload_that_comes_while_another_is_carried_out_is_answered_later(monk
     asyncio.run(work())
 
 
-def test_a_scheduler_that_the_plane_lacks_changes_nothing() -> None:
+def test_unsupported_scheduler_changes_nothing() -> None:
     async def work() -> TableAnswer:
         worker = BalancerWorker(Start(Configuration()), cast(Any, Channel()), MemoryPlane(), bytearray(SIZE))
         keys = (ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", port)) for port in (80, 81))
@@ -254,7 +254,7 @@ def test_a_scheduler_that_the_plane_lacks_changes_nothing() -> None:
     assert (answer.refused, answer.kinds) == (["", "no such scheduler", ""], ["", Kind.NO_SCHEDULER, ""])
 
 
-def test_of_two_equal_operations_the_second_alone_is_refused() -> None:
+def test_only_the_second_of_two_equal_operations_is_rejected() -> None:
     async def work() -> TableAnswer:
         worker = BalancerWorker(Start(Configuration()), cast(Any, Channel()), MemoryPlane(), bytearray(SIZE))
         key = ServiceKey(Protocol.TCP, Endpoint("192.0.2.1", 80))
@@ -265,7 +265,7 @@ def test_of_two_equal_operations_the_second_alone_is_refused() -> None:
 
 
 @pytest.mark.parametrize("error", [PlaneError("it cannot be loaded"), OSError("it cannot be loaded")])
-def test_a_plane_that_cannot_be_opened_is_in_the_snapshot(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+def test_plane_open_error_is_in_the_snapshot(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
     def fail() -> None:
         raise error
 
@@ -279,8 +279,8 @@ def test_a_plane_that_cannot_be_opened_is_in_the_snapshot(monkeypatch: pytest.Mo
     assert asyncio.run(asked()) == "it cannot be loaded"
 
 
-def test_without_vrrp_the_plane_hears_that_no_address_is_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It may have services that a former daemon, a backup, had closed."""
+def test_without_vrrp_no_address_is_marked_as_remote(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The data plane may have services that a previous daemon closed as a backup."""
     plane, elsewhere = MemoryPlane(), list[frozenset[str]]()
 
     async def set_local(local: frozenset[str], floating: frozenset[str]) -> None:

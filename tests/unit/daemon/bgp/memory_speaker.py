@@ -1,4 +1,4 @@
-"""A speaker without a network."""
+"""An in-memory BGP speaker."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from relevo.model.bgp import BgpRoute
 
 
 class MemorySpeaker:
-    """Tells one neighbour everything. ``refuses`` is an error with which it answers."""
+    """Advertises every route to one neighbour. If ``refuses`` is set, each call fails with that error."""
 
     name = "memory"
 
@@ -21,30 +21,30 @@ class MemorySpeaker:
         self.touched = asyncio.Event()
 
     def expect(self, routes: Collection[BgpRoute]) -> None:
-        """Prepare nothing."""
+        """Do nothing."""
 
     async def announce(self, routes: Collection[BgpRoute]) -> None:
-        """Keep the routes."""
+        """Store the routes."""
         self._answer()
         self.present = frozenset(routes)
 
     async def routes(self) -> frozenset[BgpRoute]:
-        """Return them."""
+        """Return the stored routes."""
         self._answer()
         return self.present
 
     async def told(self, routes: Collection[BgpRoute]) -> tuple[dict[str, bool], dict[str, tuple[str, ...]]]:
-        """Say that the neighbour hears all."""
+        """Report that the neighbour receives all routes."""
         self._answer()
         return {"neighbour": True}, {route.prefix: ("neighbour",) for route in routes}
 
     async def changed(self) -> None:
-        """Wait for whoever sets ``touched``."""
+        """Wait until ``touched`` is set."""
         await self.touched.wait()
         self.touched.clear()
 
     async def close(self) -> None:
-        """Forget nothing."""
+        """Do nothing."""
 
     def _answer(self) -> None:
         if self.refuses:

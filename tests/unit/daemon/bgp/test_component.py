@@ -1,4 +1,4 @@
-"""What the supervisor tells the BGP worker."""
+"""The supervisor's messages to the BGP worker."""
 
 import asyncio
 
@@ -18,7 +18,7 @@ ONE, OTHER = BgpRoute("192.0.2.1/32"), BgpRoute("192.0.2.2/32")
 
 
 class Alerts:
-    """Stands in for the alerts."""
+    """A fake alerts component."""
 
     def __init__(self):
         self.dispatcher = self
@@ -44,14 +44,14 @@ def announcing(folder):
     return part, worker, alerts
 
 
-def test_a_route_that_a_reload_no_longer_declares_is_withdrawn(tmp_path):
+def test_route_removed_by_a_reload_is_withdrawn(tmp_path):
     part, worker, alerts = announcing(tmp_path)
     part.match(declared(ONE))
     assert worker.sent[-1] == AnnounceRoutes((ONE,))
-    assert alerts.told[-1] == (OTHER.prefix, "it is no longer in the file", False)
+    assert alerts.told[-1] == (OTHER.prefix, "the route was removed from the configuration", False)
 
 
-def test_without_a_balancer_nothing_is_announced(tmp_path):
+def test_routes_are_withdrawn_without_a_balancer(tmp_path):
     part, worker, alerts = announcing(tmp_path)
     part.hear(GivenUp("director"))
     assert worker.sent[-1] == AnnounceRoutes((ONE, OTHER))
@@ -61,7 +61,7 @@ def test_without_a_balancer_nothing_is_announced(tmp_path):
 
 
 class Line:
-    """Stands in for an interface that lasts as long as the process."""
+    """A fake next-hop interface."""
 
     present = 0
 
@@ -78,7 +78,7 @@ class Line:
 
 
 @pytest.mark.parametrize(("daemon", "interface"), [("bird", "relevo-1"), ("frr", "relevo-1"), ("exabgp", "")])
-def test_routes_depend_on_an_interface_where_they_can_and_a_later_worker_has_one_again(tmp_path, monkeypatch, daemon, interface):
+def test_next_hop_interface_is_used_where_supported_and_recreated(tmp_path, monkeypatch, daemon, interface):
     monkeypatch.setattr(module, "Lifeline", Line)
     part = BgpPart(House(tmp_path))
     for _ in range(2):
@@ -91,8 +91,8 @@ def test_routes_depend_on_an_interface_where_they_can_and_a_later_worker_has_one
     assert Line.present == 0
 
 
-def test_no_route_is_announced_before_those_of_a_former_daemon_are_gone(tmp_path, monkeypatch):
-    """They would come back with the interface, which has the same name."""
+def test_no_route_is_announced_until_stale_routes_are_cleared(tmp_path, monkeypatch):
+    """They would return with the interface, which has the same name."""
     monkeypatch.setattr(module, "Lifeline", Line)
     part = BgpPart(House(tmp_path, Alerts()))
     configuration = Configuration(bgp=Bgp(announcements=(Announcement(ONE, ("a service",)),)))
@@ -108,8 +108,8 @@ def test_no_route_is_announced_before_those_of_a_former_daemon_are_gone(tmp_path
     part.match(Configuration())
 
 
-def test_a_route_is_announced_as_the_file_has_it_or_not_at_all(tmp_path):
-    """What the balancer says may be of a former file, or of somebody who controls it."""
+def test_only_configured_routes_are_announced(tmp_path):
+    """The balancer's message may be from a previous configuration, or the balancer may be compromised."""
     part, worker, alerts = announcing(tmp_path)
     told, sent = len(alerts.told), len(worker.sent)
     for strange in (BgpRoute(ONE.prefix, med=666), BgpRoute("198.51.100.0/24")):
@@ -118,7 +118,7 @@ def test_a_route_is_announced_as_the_file_has_it_or_not_at_all(tmp_path):
     assert len(alerts.told) == told
 
 
-def test_an_error_of_the_speaker_ends_with_the_block(tmp_path):
+def test_speaker_error_is_cleared_when_the_bgp_block_is_removed(tmp_path):
     house = House(tmp_path, Alerts())
     part = BgpPart(house)
     house.configuration = declared(ONE)
@@ -128,12 +128,12 @@ def test_an_error_of_the_speaker_ends_with_the_block(tmp_path):
     house.configuration = Configuration()
     part.match(house.configuration)
     assert house.news == [SpeakerReport("refused"), SpeakerReport()]
-    part.take(SpeakerReport("refused again"))  # by the worker, as it ends
+    part.take(SpeakerReport("refused again"))  # sent by the worker as it exits
     assert asyncio.run(part.snapshot())["bgp"].error == ""
     assert house.news[-1] == SpeakerReport()
 
 
-def test_a_worker_that_began_without_an_interface_keeps_its_routes_over_a_reload(tmp_path, monkeypatch):
+def test_worker_without_an_interface_keeps_its_routes_across_a_reload(tmp_path, monkeypatch):
     def refuse(_purpose):
         raise HostError("no /dev/net/tun")
 

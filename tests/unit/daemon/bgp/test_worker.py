@@ -1,4 +1,4 @@
-"""The BGP worker with the speaker in memory: what is told to whom, and what is set right."""
+"""The BGP worker with an in-memory speaker: announcements, reports and repairs."""
 
 import asyncio
 import socket
@@ -60,7 +60,7 @@ def rig(monkeypatch):
     return lambda: Rig(monkeypatch)
 
 
-def test_routes_are_announced_and_all_are_withdrawn_at_the_end(rig):
+def test_routes_are_announced_and_withdrawn_at_stop(rig):
     async def story():
         async with rig() as made:
             made.supervisor.send(AnnounceRoutes((ONE, OTHER)))
@@ -71,35 +71,35 @@ def test_routes_are_announced_and_all_are_withdrawn_at_the_end(rig):
     asyncio.run(story())
 
 
-@pytest.mark.parametrize(("by_hand", "what"), [(frozenset(), "192.0.2.1/32 missing"), ({ONE, OTHER}, "192.0.2.2/32 surplus")])
-def test_what_somebody_changes_is_set_right_and_told(rig, by_hand, what):
+@pytest.mark.parametrize(("by_hand", "what"), [(frozenset(), "192.0.2.1/32 missing"), ({ONE, OTHER}, "192.0.2.2/32 unexpected")])
+def test_external_change_is_reverted_and_reported(rig, by_hand, what):
     async def story():
         async with rig() as made:
             made.supervisor.send(AnnounceRoutes((ONE,)))
             await made.until(lambda: made.reports and made.reports[-1].present.told)
             made.speaker.present = by_hand
             await made.until(lambda: made.speaker.present == {ONE})
-            await made.until(lambda: f"memory was changed by somebody else: {what}; set right" in made.lines)
+            await made.until(lambda: f"the routes in memory were changed externally ({what}): restoring them" in made.lines)
 
     asyncio.run(story())
 
 
-def test_an_error_is_told_once_and_its_end_too(rig):
+def test_error_and_recovery_are_each_logged_once(rig):
     async def story():
         async with rig() as made:
             made.speaker.refuses = "no answer"
             made.supervisor.send(AnnounceRoutes((ONE,)))
             await made.until(lambda: "no answer" in made.lines)
             made.speaker.refuses = ""
-            await made.until(lambda: "memory takes our routes again" in made.lines)
+            await made.until(lambda: "memory accepts Relevo's routes again" in made.lines)
             await made.until(lambda: made.speaker.present == {ONE})
             assert made.lines.count("no answer") == 1
 
     asyncio.run(story())
 
 
-def test_a_speaker_that_shows_routes_in_its_own_way_is_not_told_them_again_and_again(rig, monkeypatch):
-    """Whatever it is that we do not understand: neighbours would hear it each time."""
+def test_routes_that_the_speaker_alters_are_not_reannounced_in_a_loop(rig, monkeypatch):
+    """Each announcement would send an update to the neighbours."""
 
     async def story():
         async with rig() as made:
@@ -113,7 +113,9 @@ def test_a_speaker_that_shows_routes_in_its_own_way_is_not_told_them_again_and_a
             monkeypatch.setattr("relevo.daemon.bgp.worker.LOOK_S", 0.001)
             monkeypatch.setattr("relevo.daemon.bgp.worker.FIRST_PAUSE_S", 60)
             made.supervisor.send(AnnounceRoutes((ONE,)))
-            await made.until(lambda: "memory does not take our routes: 192.0.2.1/32 with other attributes" in made.lines)
+            await made.until(
+                lambda: "memory does not accept Relevo's routes: 192.0.2.1/32 with different attributes" in made.lines
+            )
             looks, routes = [], made.speaker.routes
 
             async def counted():
@@ -130,7 +132,7 @@ def test_a_speaker_that_shows_routes_in_its_own_way_is_not_told_them_again_and_a
     asyncio.run(story())
 
 
-def test_what_is_refused_hides_neither_the_routes_that_are_there_nor_the_refusal(rig):
+def test_report_after_a_rejection_has_the_error_and_the_existing_routes(rig):
     async def story():
         async with rig() as made:
             made.supervisor.send(AnnounceRoutes((ONE,)))
@@ -148,7 +150,7 @@ def test_what_is_refused_hides_neither_the_routes_that_are_there_nor_the_refusal
     asyncio.run(story())
 
 
-def test_a_change_is_looked_at_when_the_speaker_tells_it(rig, monkeypatch):
+def test_speaker_change_notification_triggers_reconciliation(rig, monkeypatch):
     async def story():
         async with rig() as made:
             monkeypatch.setattr("relevo.daemon.bgp.worker.LOOK_S", 3600)
@@ -161,7 +163,7 @@ def test_a_change_is_looked_at_when_the_speaker_tells_it(rig, monkeypatch):
     asyncio.run(story())
 
 
-def test_a_line_that_is_not_understood_is_named_once(rig):
+def test_unparsable_line_is_logged_once(rig):
     async def story():
         async with rig() as made:
             for line in ("odd", "odd", "strange"):
@@ -173,7 +175,7 @@ def test_a_line_that_is_not_understood_is_named_once(rig):
     asyncio.run(story())
 
 
-def test_a_worker_with_nothing_to_report_still_ends_the_error_of_the_one_before(rig):
+def test_first_report_is_always_sent_to_clear_the_previous_error(rig):
     async def told(_routes):
         return {}, {}
 

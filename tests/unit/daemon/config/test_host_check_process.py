@@ -1,4 +1,4 @@
-"""Plans and reloads have the warnings of ``relevo check`` about this machine, which forbid nothing."""
+"""Plans and reloads include the host warnings of ``relevo check``, which never block them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def read_strictly(folder: Path) -> load_protocol.Reading:
     return asyncio.run(read_while_serving(str(folder / "file"), Options("-", folder, folder, strict=True)))
 
 
-def test_a_token_that_others_may_read_is_named_by_plan_and_reload(running: Running) -> None:
+def test_world_readable_token_is_reported_by_plan_and_reload(running: Running) -> None:
     token = running.folder / "token"
     token.write_text("a token that is long enough")
     token.chmod(0o600)
@@ -45,10 +45,10 @@ def test_a_token_that_others_may_read_is_named_by_plan_and_reload(running: Runni
     token.chmod(0o644)
     for command in ("plan", "reload"):
         ran = running.relevo(command)
-        assert (ran.status, f"{running.file}:3:" in ran.err, "read_token cannot be used" in ran.err) == (0, True, True)
+        assert (ran.status, f"{running.file}:3:" in ran.err, "cannot use read_token" in ran.err) == (0, True, True)
 
 
-def test_pitfalls_and_what_the_machine_lacks_have_their_places_and_pass_strict(tmp_path: Path) -> None:
+def test_pitfalls_and_host_warnings_have_positions_and_pass_strict(tmp_path: Path) -> None:
     read = read_strictly(tmp_path)
     deaf, missing = read.findings
     assert ("file:2:" in deaf, "vrrp_strict drops every packet" in deaf) == (True, True)
@@ -58,11 +58,11 @@ def test_pitfalls_and_what_the_machine_lacks_have_their_places_and_pass_strict(t
 
 
 @pytest.mark.parametrize("fault", [lambda _: time.sleep(3600), lambda _: os._exit(1)], ids=["hangs", "dies"])
-def test_an_inspector_that_fails_costs_its_findings_alone(
+def test_failed_host_check_process_loses_only_its_diagnostics(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Callable[[Inspection], None]
 ) -> None:
     monkeypatch.setattr(Inspection, "look_for_daemon", fault)
     monkeypatch.setattr(reader, "INSPECT_S", 0.1)
     read = read_strictly(tmp_path)
     assert (read.error, read.blocking, len(read.configuration.vrrp_instances)) == ("", "", 1)
-    assert ["is not known" in finding for finding in read.findings] == [True, False]
+    assert ["could not check" in finding for finding in read.findings] == [True, False]

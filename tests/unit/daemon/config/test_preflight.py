@@ -1,4 +1,4 @@
-"""What ``relevo check`` adds to the compiler's findings: how a file fits this machine and its data plane."""
+"""The host checks of ``relevo check``: whether a configuration fits this host and its data plane."""
 
 import json
 import os
@@ -25,7 +25,7 @@ def found(tmp_path: Path, text: str, *options: str) -> list[dict]:
 
 
 def places(findings: list[dict], text: str) -> list[tuple[str, str]]:
-    """(the word that a finding points at, its message) of each finding."""
+    """Return the word that each diagnostic points at, and its message."""
     lines = text.split("\n")
     return [(lines[f["line"] - 1][f["column"] - 1 :][: f["length"]], f["message"]) for f in findings]
 
@@ -33,36 +33,40 @@ def places(findings: list[dict], text: str) -> list[tuple[str, str]]:
 @pytest.mark.parametrize(
     ("text", "word", "message"),
     [
-        (INSTANCE % ("A", "nope0", 1, "10.0.0.1", ""), "nope0", "interface nope0 of vrrp_instance 'A' is not on this machine"),
+        (
+            INSTANCE % ("A", "nope0", 1, "10.0.0.1", ""),
+            "nope0",
+            "interface nope0 of vrrp_instance 'A' does not exist on this host",
+        ),
         (
             INSTANCE % ("A", "lo", 1, "10.0.0.1\n10.0.0.2/24 brd + dev nope1", ""),
             "nope1",
-            "interface nope1 of address 10.0.0.2/24 of vrrp_instance 'A' is not on this machine",
+            "interface nope1 of address 10.0.0.2/24 of vrrp_instance 'A' does not exist on this host",
         ),
         (
             INSTANCE % ("A", "lo", 1, "10.0.0.1", "virtual_ipaddress_excluded {\n10.0.0.3 dev nope2\n}"),
             "nope2",
-            "interface nope2 of address 10.0.0.3/32 of vrrp_instance 'A' is not on this machine",
+            "interface nope2 of address 10.0.0.3/32 of vrrp_instance 'A' does not exist on this host",
         ),
         (
             INSTANCE % ("A", "lo", 1, "10.0.0.1", "track_interface {\nnope3 weight 5\n}"),
             "nope3",
-            "interface nope3 of track_interface of vrrp_instance 'A' is not on this machine",
+            "interface nope3 of track_interface of vrrp_instance 'A' does not exist on this host",
         ),
         (
             INSTANCE % ("A", "$IF", 1, "10.0.0.1", ""),
             "$IF",
-            "vrrp_instance 'A': '$IF' contains a name that is not defined",
+            "vrrp_instance 'A': '$IF' contains an undefined variable",
         ),
         (
             INSTANCE % ("A", "lo", 1, "10.0.0.1", "notify_fault /bin/true no-such-user"),
             "/bin/true",
-            "notify_fault of vrrp_instance 'A' cannot run: user 'no-such-user' is not on this machine",
+            "notify_fault of vrrp_instance 'A' cannot run: user 'no-such-user' does not exist on this host",
         ),
         (
             INSTANCE % ("A", "lo", 1, "10.0.0.1", "notify /bin/true root no-such-group"),
             "/bin/true",
-            "notify of vrrp_instance 'A' cannot run: group 'no-such-group' is not on this machine",
+            "notify of vrrp_instance 'A' cannot run: group 'no-such-group' does not exist on this host",
         ),
         (
             INSTANCE % ("A", "lo", 1, "10.0.0.1", "notify_stop /nope/script"),
@@ -83,20 +87,20 @@ def places(findings: list[dict], text: str) -> list[tuple[str, str]]:
         ),
     ],
 )
-def test_what_is_not_on_this_machine_is_named_where_it_stands(tmp_path, text, word, message):
+def test_missing_host_resource_is_reported_at_its_position(tmp_path, text, word, message):
     text = HEAD % "" + text
     offline = places(found(tmp_path, text, "--offline"), text)
     assert [each for each in places(found(tmp_path, text), text) if each not in offline] == [(word, message)]
     assert all("is not defined" in each[1] for each in offline)
 
 
-def test_a_blank_that_nobody_sees_at_the_end_of_a_secret_is_named(tmp_path):
+def test_trailing_whitespace_in_a_secret_is_reported(tmp_path):
     secret = tmp_path / "secret"
     secret.write_text("sixteen letters! \n")
     secret.chmod(0o600)
     lines = f"smtp_password file:{secret}\nlvs_sync_daemon lo A\nlvs_sync_key file:{secret}"
     text = HEAD % lines + INSTANCE % ("A", "lo", 1, "10.0.0.1", "")
-    message = f"{secret} ends in a blank, which is a part of the secret"
+    message = f"{secret} ends with whitespace, which is part of the secret"
     assert [each[1] for each in places(found(tmp_path, text), text)].count(message) == 2
     secret.write_text("sixteen letters!\n")
     assert message not in [each[1] for each in places(found(tmp_path, text), text)]
@@ -108,18 +112,18 @@ def test_a_blank_that_nobody_sees_at_the_end_of_a_secret_is_named(tmp_path):
         (
             "script_user no-such-user",
             "no-such-user",
-            "user 'no-such-user' of script_user is not on this machine: scripts cannot run",
+            "user 'no-such-user' of script_user does not exist on this host: scripts cannot run",
         ),
-        ("lvs_sync_daemon nope9 A", "nope9", "interface nope9 of lvs_sync_daemon is not on this machine"),
-        ("data_plane ebpf\ndeny_file /nope/denied", "/nope/denied", "there is no file /nope/denied"),
+        ("lvs_sync_daemon nope9 A", "nope9", "interface nope9 of lvs_sync_daemon does not exist on this host"),
+        ("data_plane ebpf\ndeny_file /nope/denied", "/nope/denied", "/nope/denied does not exist"),
         (
             "lvs_sync_daemon lo A\nlvs_sync_key file:/nope/key",
             "file:/nope/key",
-            "the key cannot be used: cannot read /nope/key: No such file or directory",
+            "cannot use the key: cannot read /nope/key: No such file or directory",
         ),
     ],
 )
-def test_what_global_defs_name_is_looked_for(tmp_path, line, word, message):
+def test_resources_in_global_defs_are_checked(tmp_path, line, word, message):
     text = HEAD % line + INSTANCE % ("A", "lo", 1, "10.0.0.1", "")
     assert (word, message) in places(found(tmp_path, text), text)
 
@@ -128,38 +132,38 @@ def test_what_global_defs_name_is_looked_for(tmp_path, line, word, message):
     ("account", "script", "warns"),
     [("no-such-user", "/bin/true", True), ("no-such-user", "/bin/true root", False), ("root", "/bin/true", False)],
 )
-def test_scripts_that_keepalived_drops_for_want_of_a_user_are_named(tmp_path, monkeypatch, account, script, warns):
+def test_scripts_that_keepalived_ignores_without_a_user_are_reported(tmp_path, monkeypatch, account, script, warns):
     monkeypatch.setattr("relevo.daemon.config.preflight.DEFAULT_USER", account)
     text = "global_defs {\nenable_script_security\n}\n" + INSTANCE % ("A", "lo", 1, "10.0.0.1", f"notify {script}")
-    assert any("keepalived drops them" in finding["message"] for finding in found(tmp_path, text)) is warns
+    assert any("keepalived ignores them" in finding["message"] for finding in found(tmp_path, text)) is warns
 
 
 @pytest.mark.parametrize(
     ("before", "keyword"), [("", "startup_script"), ("", "shutdown_script"), ("notify_fifo /run/x", "notify_fifo_script")]
 )
-def test_scripts_of_global_defs_are_looked_at(tmp_path, before, keyword):
+def test_scripts_in_global_defs_are_checked(tmp_path, before, keyword):
     text = HEAD % f"{before}\n{keyword} /bin/true no-such-user" + INSTANCE % ("A", "lo", 1, "10.0.0.1", "")
-    message = f"{keyword} of global_defs cannot run: user 'no-such-user' is not on this machine"
+    message = f"{keyword} of global_defs cannot run: user 'no-such-user' does not exist on this host"
     assert message in [each["message"] for each in found(tmp_path, text)]
 
 
-def test_each_of_two_instances_on_a_missing_interface_has_its_own_place(tmp_path):
+def test_missing_interface_is_reported_for_each_instance(tmp_path):
     text = HEAD % "" + INSTANCE % ("A", "nope0", 1, "10.0.0.1", "") + INSTANCE % ("B", "nope0", 2, "10.0.0.2", "")
     findings = found(tmp_path, text)
     assert [f["message"] for f in findings] == [
-        f"interface nope0 of vrrp_instance '{name}' is not on this machine" for name in ("A", "B")
+        f"interface nope0 of vrrp_instance '{name}' does not exist on this host" for name in ("A", "B")
     ]
     assert [f["line"] for f in findings] == [7, 15]
 
 
-def test_what_a_plane_cannot_do_is_named_at_the_service_that_asks_for_it(tmp_path):
+def test_unsupported_feature_is_reported_at_its_service(tmp_path):
     text = HEAD % "" + SERVICE % (80, "NAT", 80, "") + SERVICE % (81, "DR", 81, "") + SERVICE % (82, "TUN", 82, "")
     findings = found(tmp_path, text)
     assert [word for word, _ in places(findings, text)] == ["DR", "TUN"]
-    assert all("cannot forward by" in f["message"] for f in findings)
+    assert all("does not support lb_kind" in f["message"] for f in findings)
 
 
-def test_the_user_of_a_server_s_script_is_named_at_the_server(tmp_path):
+def test_unknown_script_user_is_reported_at_the_real_server(tmp_path):
     text = HEAD % "" + SERVICE % (80, "NAT", 80, "notify_up /bin/true no-such-user")
     (finding,) = found(tmp_path, text)
     assert finding["message"].startswith("notify_up of virtual_server '[192.0.2.1]:tcp:80' cannot run: user 'no-such-user'")
@@ -173,21 +177,21 @@ def test_the_user_of_a_server_s_script_is_named_at_the_server(tmp_path):
         ('HTTP_GET {\nurl {\npath /\nregex "("\n}\n}', "the check always fails"),
     ],
 )
-def test_what_discovered_servers_will_have_is_looked_at(tmp_path, body, message):
+def test_template_of_discovered_servers_is_checked(tmp_path, body, message):
     text = (
         HEAD % ""
     ) + f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\ndiscover file /etc/x\nreal_server * 80 {{\n{body}\n}}\n}}\n"
     assert [each["message"] for each in found(tmp_path, text) if message in each["message"]]
 
 
-def test_findings_in_an_included_file_name_the_including_file(tmp_path):
+def test_diagnostic_in_an_included_file_names_the_including_file(tmp_path):
     (tmp_path / "more.conf").write_text(INSTANCE % ("A", "nope0", 1, "10.0.0.1", ""))
     (finding,) = found(tmp_path, HEAD % "" + "include more.conf\n")
     assert finding["file"] == str(tmp_path / "more.conf")
     assert finding["chain"] == [{"how": "included from", "file": str(tmp_path / "test.conf"), "line": 6}]
 
 
-def test_the_place_in_an_included_file_is_rendered_with_its_includer(tmp_path):
+def test_included_position_is_rendered_with_the_including_file(tmp_path):
     (tmp_path / "more.conf").write_text("vrrp_instanse X {\n}\n" + INSTANCE % ("A", "lo", 1, "10.0.0.1", ""))
     file = tmp_path / "test.conf"
     file.write_text("include more.conf\n")
@@ -195,20 +199,20 @@ def test_the_place_in_an_included_file_is_rendered_with_its_includer(tmp_path):
     assert f"      = included from {file}:1\n" in output
 
 
-def test_a_server_beside_its_clients_is_named_where_it_stands(tmp_path, monkeypatch):
+def test_nat_server_on_the_vip_subnet_is_reported(tmp_path, monkeypatch):
     monkeypatch.setattr("relevo.daemon.config.preflight.local_networks", lambda: [ip_network("192.0.2.0/24")])
     text = (HEAD % "").replace("proxy", "memory") + SERVICE % (80, "NAT", 80, "")
     text += (SERVICE % (81, "NAT", 81, "")).replace("10.0.0.1", "192.0.2.9")
-    findings = [f for f in found(tmp_path, text) if "own network" in f["message"]]
+    findings = [f for f in found(tmp_path, text) if "same subnet" in f["message"]]
     assert [word for word, _ in places(findings, text)] == ["192.0.2.9"]
-    assert "192.0.2.9:81 is on the virtual server's own network 192.0.2.0/24" in findings[0]["message"]
+    assert "192.0.2.9:81 is on the same subnet as the VIP (192.0.2.0/24)" in findings[0]["message"]
 
 
-def test_an_address_that_routers_send_here_must_be_here(tmp_path):
+def test_announced_vip_must_be_configured_on_the_node(tmp_path):
     text = (HEAD % "") + SERVICE % (80, "NAT", 80, "") + "bgp {\nannounce 192.0.2.1\nkey file:/nope/key\n}\n"
     findings = places(found(tmp_path, text), text)
-    assert ("file:/nope/key", "the key cannot be used: cannot read /nope/key: No such file or directory") in findings
-    message = "192.0.2.1 is announced, but not on this node: data plane 'proxy' gets none of its packets"
+    assert ("file:/nope/key", "cannot use the key: cannot read /nope/key: No such file or directory") in findings
+    message = "192.0.2.1 is announced but is not configured on this node: data plane 'proxy' will not receive its packets"
     assert message in dict(map(reversed, findings))
     text = "static_ipaddress {\n192.0.2.1 dev lo\n}\n" + text
     assert message not in dict(map(reversed, places(found(tmp_path, text), text)))
@@ -239,29 +243,29 @@ DISCOVERING = "virtual_server 192.0.2.1 80 {\nprotocol TCP\ndiscover %s\nreal_se
         DISCOVERING % "command FILE",
     ],
 )
-def test_a_file_that_is_missing_is_named_in_the_block_that_needs_it(tmp_path, text):
+def test_missing_file_is_reported_in_the_block_that_references_it(tmp_path, text):
     findings = found(tmp_path, LOCAL + text.replace("FILE", "/nope/file"))
     (finding,) = (finding for finding in findings if re.search(r"/nope/file|\*\*\*", finding["message"]))
     assert finding["severity"] == "warning"
     assert finding["line"] > LOCAL.count("\n")
 
 
-def test_a_token_that_others_may_read_is_named_with_its_remedy(tmp_path):
+def test_world_readable_token_is_reported_with_a_hint(tmp_path):
     token = written(tmp_path / "token", b"sesame\n", 0o644)
     text = LOCAL + f"web {{\nread_token {token}\n}}\n"
     (finding,) = found(tmp_path, text)
-    assert places([finding], text) == [(str(token), f"read_token cannot be used: {token}: others may read the token")]
+    assert places([finding], text) == [(str(token), f"cannot use read_token: {token}: the token is accessible to other users")]
     assert finding["hint"] == f"chmod 600 {token}"
     token.chmod(0o600)
     assert found(tmp_path, text) == []
 
 
-def test_a_token_that_stands_in_place_of_its_file_is_not_printed(tmp_path):
+def test_token_written_in_place_of_its_file_name_is_not_printed(tmp_path):
     (finding,) = found(tmp_path, LOCAL + "web {\nread_token sesame\n}\n")
     assert "sesame" not in finding["message"] + finding["hint"]
 
 
-def test_a_file_that_only_this_user_cannot_read_is_not_known(tmp_path, monkeypatch):
+def test_file_unreadable_for_the_current_user_is_a_note(tmp_path, monkeypatch):
     def refuse(*_):
         raise PermissionError
 
@@ -270,57 +274,61 @@ def test_a_file_that_only_this_user_cannot_read_is_not_known(tmp_path, monkeypat
     assert (finding["severity"], finding["hint"]) == ("note", "run the command with sudo")
 
 
-def test_a_token_that_the_user_of_the_daemon_cannot_read_is_named(tmp_path, monkeypatch):
+def test_token_unreadable_for_the_daemon_user_is_reported(tmp_path, monkeypatch):
     monkeypatch.setattr(check_referenced_files, "_user_of_daemon", lambda: 12345)
     (finding,) = found(tmp_path, LOCAL + f"web {{\nread_token {written(tmp_path / 'token', b'sesame')}\n}}\n")
-    assert "the daemon runs as user 12345, who may not read" in finding["message"]
+    assert "the daemon runs as user 12345, which may not read" in finding["message"]
 
 
 @pytest.mark.parametrize(("content", "lacking"), [(b"nothing", "certificate"), (b"-----BEGIN CERTIFICATE-----", "key")])
-def test_a_certificate_that_openssl_refuses_is_named(tmp_path, content, lacking):
+def test_certificate_that_openssl_rejects_is_reported(tmp_path, content, lacking):
     (finding,) = found(tmp_path, LOCAL + f"web {{\ncertificate {written(tmp_path / 'web.pem', content)}\n}}\n")
-    assert finding["message"].endswith(f"web.pem has no {lacking} in PEM")
+    assert finding["message"].endswith(f"web.pem does not contain a {lacking} in PEM format")
 
 
 @pytest.mark.parametrize(
     ("content", "end"),
     [
         (b"192.0.2.0/24\n", None),
-        (b"192.0.2.0/24\n192.0.2.300\n", "line 2 has no address or prefix: the other lines count"),
-        (b"<html>\n404\n", "the first is line 1: no line is right, so that the former list stays"),
+        (b"192.0.2.0/24\n192.0.2.300\n", "line 2 has no valid address or prefix: the other lines are used"),
+        (b"<html>\n404\n", "starting at line 1: no line is valid, so the previous list stays in effect"),
     ],
 )
-def test_wrong_lines_of_a_list_are_named(tmp_path, content, end):
+def test_invalid_lines_of_a_prefix_list_are_reported(tmp_path, content, end):
     findings = found(tmp_path, LOCAL + f"global_defs {{\ndeny_file {written(tmp_path / 'list', content)}\n}}\n")
     assert [finding["message"].endswith(end) for finding in findings] == [True] * bool(end)
 
 
 @pytest.mark.parametrize(
     ("line", "end"),
-    [(b"#!/bin/sh -e", None), (b"#!/bin/sh\r", "line ends of Windows"), (b"#! /nope/sh -e", "/nope/sh does not exist")],
+    [
+        (b"#!/bin/sh -e", None),
+        (b"#!/bin/sh\r", "has Windows (CRLF) line endings"),
+        (b"#! /nope/sh -e", "/nope/sh does not exist"),
+    ],
 )
-def test_a_script_whose_interpreter_is_not_found_is_named(tmp_path, line, end):
+def test_script_with_a_missing_interpreter_is_reported(tmp_path, line, end):
     script = written(tmp_path / "script", line + b"\ntrue\n", 0o755)
     findings = found(tmp_path, INSTANCE % ("A", "lo", 1, "10.0.0.1", f"notify {script}"))
     assert [finding["message"].endswith(end) for finding in findings if "cannot run" in finding["message"]] == [True] * bool(end)
 
 
 @pytest.mark.parametrize(("address", "count"), [("198.51.100.77", 1), ("10.0.0.1", 0), ("127.0.0.1", 0), ("::", 0)])
-def test_an_address_to_listen_at_must_be_of_this_machine_or_virtual(tmp_path, address, count):
+def test_listen_address_must_be_local_or_a_vip(tmp_path, address, count):
     text = LOCAL + f"web {{\nlisten {address}\nlisten ::1\ncertificate /nope\nread_token /nope\n}}\n"
     foreign = [finding for finding in found(tmp_path, text) if finding["keyword"] == "listen"]
-    message = f"listen {address} is not an address of this machine: dashboard, API and metrics answer nobody there"
+    message = f"listen {address} is not an address of this host: the dashboard, API and metrics are unreachable at that address"
     assert places(foreign, text) == [(address, message)] * count
 
 
 @pytest.mark.parametrize(("line", "count"), [(b"#!/bin/sh", 0), (b"#/bin/sh", 1)])
-def test_a_script_that_the_shell_has_to_run_is_named(tmp_path, line, count):
+def test_script_without_a_shebang_is_reported(tmp_path, line, count):
     script = written(tmp_path / "script", line + b"\ntrue\n", 0o755)
     findings = found(tmp_path, INSTANCE % ("A", "lo", 1, "10.0.0.1", f"notify {script}"))
-    assert sum("does not begin with #!" in finding["message"] for finding in findings) == count
+    assert sum("has no #! line" in finding["message"] for finding in findings) == count
 
 
 @pytest.mark.parametrize(("line", "count"), [("", 1), ("net_namespace blue\n", 0)])
-def test_an_interface_of_another_network_namespace_is_not_called_missing(tmp_path, line, count):
+def test_interface_in_another_network_namespace_is_not_reported_missing(tmp_path, line, count):
     findings = found(tmp_path, line + INSTANCE % ("A", "nowhere0", 1, "10.0.0.1", ""))
-    assert sum("is not on this machine" in finding["message"] for finding in findings) == count
+    assert sum("does not exist on this host" in finding["message"] for finding in findings) == count

@@ -1,4 +1,4 @@
-"""Files that a configuration names: another content is a change, and is not shown."""
+"""Referenced files: new content is reported as a change, without being displayed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from relevo.model import Configuration
 from relevo.model.web import Web
 
 
-def test_another_token_is_a_change_and_the_same_one_written_again_is_none(tmp_path: Path) -> None:
+def test_new_token_is_a_change_but_an_identical_rewrite_is_not(tmp_path: Path) -> None:
     token = tmp_path / "token"
     configuration = Configuration(web=Web(read_token=str(token)))
     token.write_text("first")
@@ -19,10 +19,10 @@ def test_another_token_is_a_change_and_the_same_one_written_again_is_none(tmp_pa
     assert changed_files(before, contents_of(configuration)) == []
     token.write_text("other")
     said = [str(named.as_difference()) for named in changed_files(before, contents_of(configuration))]
-    assert said == [f"~ web {token}: its content → another content"]
+    assert said == [f"~ web {token}: old content → new content"]
 
 
-def test_another_mode_is_not_called_another_content(tmp_path: Path) -> None:
+def test_mode_change_is_not_reported_as_new_content(tmp_path: Path) -> None:
     token = tmp_path / "token"
     configuration = Configuration(web=Web(read_token=str(token)))
     token.touch(0o600)
@@ -32,7 +32,7 @@ def test_another_mode_is_not_called_another_content(tmp_path: Path) -> None:
     assert (former.partition(",")[0], new.partition(",")[0]) == ("mode 600", "mode 644")
 
 
-def test_a_pipe_or_a_missing_file_is_not_waited_for(tmp_path: Path) -> None:
+def test_fifo_or_missing_file_does_not_block(tmp_path: Path) -> None:
     configuration = Configuration(web=Web(read_token=str(tmp_path / "token")))
     missing = contents_of(configuration)
     os.mkfifo(tmp_path / "token")

@@ -1,4 +1,4 @@
-"""The way back: what is kept of a configuration, and that it compiles to the same when the files are others."""
+"""Rollback: a stored configuration compiles to the same result after its files have changed."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from relevo.errors import ControlError
 
 
 class Node:
-    """A file that includes others, and a state folder."""
+    """A configuration with includes, and a state directory."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -44,7 +44,7 @@ def node(tmp_path: Path) -> Node:
     return Node(tmp_path)
 
 
-def test_the_former_configuration_is_whole_whatever_became_of_its_files(node: Node) -> None:
+def test_previous_configuration_is_complete_after_its_files_change(node: Node) -> None:
     good, written = node.use("good"), (node.folder / "main.conf").read_bytes()
     (node.folder / "d" / "b.conf").write_text("vrrp_sync_group G {\n}\n")
     node.use("bad")
@@ -54,7 +54,7 @@ def test_the_former_configuration_is_whole_whatever_became_of_its_files(node: No
     assert Path(former.copy).read_bytes() == written
 
 
-def test_only_the_daemons_user_reads_the_copies_and_none_stays_longer_than_needed(node: Node) -> None:
+def test_copies_are_private_and_removed_when_unneeded(node: Node) -> None:
     for name in ("one", "two", "three"):
         node.use(name)
     files = list(node.kept.folder.iterdir())
@@ -63,14 +63,14 @@ def test_only_the_daemons_user_reads_the_copies_and_none_stays_longer_than_neede
     assert not [file for file in files if b"router_id one" in file.read_bytes()]
 
 
-def test_a_reload_that_changes_no_meaning_does_not_cost_the_way_back(node: Node) -> None:
+def test_reload_with_an_equal_model_keeps_the_rollback_target(node: Node) -> None:
     node.use("good")
     node.use("bad")
     node.use("bad", "why does it fail?")
     assert node.former() == "good"
 
 
-def test_going_back_twice_does_not_lead_to_the_bad_one(node: Node) -> None:
+def test_second_rollback_does_not_restore_the_bad_configuration(node: Node) -> None:
     node.use("good")
     node.use("bad")
     node.kept.went_back()
@@ -79,13 +79,13 @@ def test_going_back_twice_does_not_lead_to_the_bad_one(node: Node) -> None:
     assert node.former() == "good"
 
 
-def test_a_folder_of_a_release_that_kept_nothing_has_no_way_back_yet(node: Node) -> None:
+def test_first_configuration_has_no_rollback_target(node: Node) -> None:
     node.use("first")
-    with pytest.raises(ControlError, match="no former configuration is kept"):
+    with pytest.raises(ControlError, match="no previous configuration is stored"):
         node.kept.former()
 
 
-def test_what_a_later_release_has_kept_stays_as_it_is(node: Node) -> None:
+def test_index_of_a_later_release_is_left_unchanged(node: Node) -> None:
     node.kept.folder.mkdir()
     node.index.write_text(later := '{"format": 2, "present": 7}')
     node.use("one")
@@ -93,7 +93,7 @@ def test_what_a_later_release_has_kept_stays_as_it_is(node: Node) -> None:
     assert [file.read_text() for file in node.kept.folder.iterdir()] == [later]
 
 
-def test_a_damaged_index_costs_the_way_back_once(node: Node) -> None:
+def test_corrupt_index_is_rewritten(node: Node) -> None:
     node.use("one")
     node.index.write_text("{")
     node.use("two")
@@ -101,17 +101,15 @@ def test_a_damaged_index_costs_the_way_back_once(node: Node) -> None:
     assert node.former() == "two"
 
 
-def test_a_copy_that_is_not_whole_is_not_used(node: Node) -> None:
+def test_corrupt_copy_is_rejected(node: Node) -> None:
     node.use("good")
     node.use("bad")
     next(file for file in node.kept.folder.iterdir() if b"good" in file.read_bytes()).write_text("")
-    with pytest.raises(ControlError, match="is not the text that was kept"):
+    with pytest.raises(ControlError, match="is corrupt or was modified"):
         node.kept.former()
 
 
-def test_after_a_configuration_that_was_not_kept_no_older_one_passes_for_the_former(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_rollback_is_rejected_after_a_failed_store(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
@@ -123,5 +121,5 @@ def test_after_a_configuration_that_was_not_kept_no_older_one_passes_for_the_for
         node.kept.former()
 
 
-def test_an_include_that_was_not_kept_refuses_the_whole(node: Node) -> None:
-    assert "not among the files that were kept" in node.compiled(Texts(node.use("good").texts.files[:1])).error
+def test_missing_stored_include_rejects_the_configuration(node: Node) -> None:
+    assert "does not match any file stored for rollback" in node.compiled(Texts(node.use("good").texts.files[:1])).error

@@ -1,4 +1,4 @@
-"""The time of a reload: what a line means, and what happens when the file and the clock change."""
+"""Scheduled reloads: parsing the time, and reacting to changes of the file and the clock."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NOW = datetime(2026, 3, 10, 12, 0, 0, tzinfo=UTC).timestamp()
         ("68-01-01 00:00:00Z", "2068-01-01 00:00:00"),
     ],
 )
-def test_a_line_means_a_time(line, expected):
+def test_valid_time_is_parsed(line, expected):
     assert reload_time(line, NOW) == datetime.fromisoformat(f"{expected}+00:00").timestamp()
 
 
@@ -51,13 +51,13 @@ def test_without_z_the_time_is_local(monkeypatch):
         "12:00:01z", "\u0661\u0662:00:00", "2026-03-10T12:00:01", "0000-01-01 00:00:00",
     ],
 )  # fmt: skip
-def test_other_lines_mean_none(line):
-    assert "is no time" in reload_time(line, NOW)
+def test_invalid_time_is_rejected(line):
+    assert "invalid time" in reload_time(line, NOW)
 
 
 @pytest.mark.parametrize("zone", ["Asia/Tokyo", "America/New_York", "UTC"])
 @pytest.mark.parametrize("line", ["0001-01-01 00:00:00", "9999-12-31 23:59:59", "0001-01-01 00:00:00Z"])
-def test_the_ends_of_the_calendar_raise_nothing(monkeypatch, zone, line):
+def test_extreme_dates_raise_no_exception(monkeypatch, zone, line):
     monkeypatch.setenv("TZ", zone)
     time.tzset()
     try:
@@ -67,9 +67,9 @@ def test_the_ends_of_the_calendar_raise_nothing(monkeypatch, zone, line):
         time.tzset()
 
 
-def test_after_the_last_day_of_the_calendar_there_is_no_next_one():
+def test_time_after_year_9999_is_rejected():
     evening = datetime(9999, 12, 31, 18, tzinfo=UTC).timestamp()
-    assert "is no time" in reload_time("12:00:00Z", evening)
+    assert "invalid time" in reload_time("12:00:00Z", evening)
 
 
 @pytest.mark.parametrize("line", ["69-01-01 00:00:00Z", "2026-03-10 11:59:59Z"])
@@ -104,7 +104,7 @@ def run(story):
     asyncio.run(story)
 
 
-def test_a_file_that_appears_schedules_a_reload_changes_it_and_cancels_it(tmp_path):
+def test_creating_changing_and_removing_the_file_updates_the_schedule(tmp_path):
     async def story():
         path = tmp_path / "at"
         told = Story(path)
@@ -128,7 +128,7 @@ DATED, DAILY = at(1), at(1).partition(" ")[2]
     ("line", "repeat", "stays"),
     [(DATED, False, False), (DATED, True, False), (DAILY, False, False), (DAILY, True, True)],
 )
-def test_when_the_time_has_come_it_reloads_and_removes_the_file_unless_it_repeats(tmp_path, line, repeat, stays):
+def test_reload_runs_on_time_and_removes_the_file_unless_it_repeats(tmp_path, line, repeat, stays):
     async def story():
         path = tmp_path / "at"
         path.write_text(line)
@@ -145,7 +145,7 @@ def test_when_the_time_has_come_it_reloads_and_removes_the_file_unless_it_repeat
 
 
 @pytest.mark.parametrize("make", [os.mkfifo, os.mkdir, lambda path: os.symlink("/nonexistent", path)])
-def test_what_is_no_regular_file_counts_as_none(tmp_path, make):
+def test_non_regular_file_is_ignored(tmp_path, make):
     async def story():
         make(tmp_path / "at")
         told = Story(tmp_path / "at")
@@ -156,14 +156,14 @@ def test_what_is_no_regular_file_counts_as_none(tmp_path, make):
     run(story())
 
 
-def test_a_line_that_means_nothing_is_reported_once(tmp_path):
+def test_invalid_time_is_reported_once(tmp_path):
     async def story():
         path = tmp_path / "at"
         path.write_text("tomorrow\n")
         told = Story(path)
         told.match(time_file=str(path))
         assert len(told.house.lines) == 1
-        assert "'tomorrow' is no time" in told.house.lines[0]
+        assert "invalid time 'tomorrow'" in told.house.lines[0]
         await told.scheduled.end()
 
     run(story())
@@ -180,7 +180,7 @@ def test_without_the_keyword_nothing_is_watched(tmp_path):
     run(story())
 
 
-def test_a_file_that_cannot_be_removed_does_not_keep_the_reload_away(tmp_path, monkeypatch):
+def test_reload_runs_even_if_the_file_cannot_be_removed(tmp_path, monkeypatch):
     def refuse(path):
         raise OSError(errno.EROFS, os.strerror(errno.EROFS))
 
@@ -191,13 +191,13 @@ def test_a_file_that_cannot_be_removed_does_not_keep_the_reload_away(tmp_path, m
         monkeypatch.setattr(os, "unlink", refuse)
         told.now = NOW + 1
         await told.until(told.house.reloaded.is_set)
-        assert any("cannot be removed: Read-only file system" in line for line in told.house.lines)
+        assert any(f"cannot remove reload_time_file {path}: Read-only file system" in line for line in told.house.lines)
         await told.scheduled.end()
 
     run(story())
 
 
-def test_a_time_that_passes_while_a_configuration_is_read_is_not_lost(tmp_path):
+def test_time_that_passes_during_a_reload_is_not_missed(tmp_path):
     async def story():
         path = tmp_path / "at"
         path.write_text(DAILY)
@@ -212,7 +212,7 @@ def test_a_time_that_passes_while_a_configuration_is_read_is_not_lost(tmp_path):
     run(story())
 
 
-def test_a_line_that_is_no_time_is_a_condition_until_the_keyword_goes(tmp_path):
+def test_invalid_time_is_a_problem_until_the_keyword_is_removed(tmp_path):
     (tmp_path / "time").write_text("after lunch\n")
 
     async def held():

@@ -1,4 +1,4 @@
-"""Events outlive their daemon, and the next one says how that ended."""
+"""Events survive a restart, and the next daemon reports how the previous one ended."""
 
 import asyncio
 import time
@@ -14,7 +14,7 @@ from tests.unit.daemon.fake_daemon import House
 
 
 def live(folder, life=lambda record: None, request=None):
-    """Run a daemon; return it, and what it answers at its end."""
+    """Run a daemon, and return it with the events that it lists at the end."""
 
     async def work():
         house = House(folder)
@@ -34,7 +34,7 @@ def night(record):
     record.add(EventKind.DAEMON, "relevo", "stopping")
 
 
-def test_a_period_has_the_events_of_the_former_daemon_with_their_best_reasons(tmp_path):
+def test_period_query_includes_previous_events_with_amended_reasons(tmp_path):
     live(tmp_path, night)
     _, events = live(tmp_path)
     assert [(event.number, event.state, event.reason) for event in events] == [
@@ -47,15 +47,15 @@ def test_a_period_has_the_events_of_the_former_daemon_with_their_best_reasons(tm
     assert live(tmp_path, request=schema.Events(since_at=events[1].at, until_at=events[2].at))[1] == events[1:3]
 
 
-def test_who_follows_numbers_gets_no_event_twice(tmp_path):
+def test_query_by_number_excludes_previous_daemons(tmp_path):
     live(tmp_path, night)
     assert [event.number for event in live(tmp_path, request=schema.Events())[1]] == [1]
 
 
 @pytest.mark.parametrize(
-    ("boot", "cause"), [("first", "its daemon was killed, or crashed"), ("second", "its machine went down without a stop")]
+    ("boot", "cause"), [("first", "its daemon crashed or was killed"), ("second", "its host went down without a clean shutdown")]
 )
-def test_a_daemon_that_did_not_stop_is_said_to_have_died(tmp_path, monkeypatch, boot, cause):
+def test_daemon_that_did_not_stop_is_reported_as_crashed(tmp_path, monkeypatch, boot, cause):
     monkeypatch.setattr(event_files, "BOOT", tmp_path / "boot_id")
     event_files.BOOT.write_text("first")
     live(tmp_path)
@@ -64,7 +64,7 @@ def test_a_daemon_that_did_not_stop_is_said_to_have_died(tmp_path, monkeypatch, 
     assert (events[-1].state, events[-1].reason, str(house.news[0].death)) == ("had died", cause, cause)
 
 
-def test_a_torn_line_costs_itself_alone(tmp_path):
+def test_truncated_line_does_not_affect_other_events(tmp_path):
     live(tmp_path, night)
     with (tmp_path / "events.jsonl").open("ab") as file:
         file.write(b'\xff\n{"run": 1, "bo')
@@ -72,7 +72,7 @@ def test_a_torn_line_costs_itself_alone(tmp_path):
     assert [event.state for event in live(tmp_path)[1]].count("started") == 3
 
 
-def test_servers_push_no_takeover_out_and_the_files_do_not_grow(tmp_path, monkeypatch):
+def test_server_events_rotate_without_displacing_takeovers(tmp_path, monkeypatch):
     monkeypatch.setattr(event_files, "MAX_FILE", 4000)
     live(tmp_path, night)
     for _ in range(3):
@@ -81,13 +81,13 @@ def test_servers_push_no_takeover_out_and_the_files_do_not_grow(tmp_path, monkey
     assert ("MASTER" in states, states.count("UP")) == (True, 40)
 
 
-def test_a_folder_that_cannot_be_written_is_a_condition(tmp_path):
+def test_unwritable_directory_raises_a_problem(tmp_path):
     house, events = live(tmp_path / "gone")
     assert [condition.kind for condition in house.ledger.present()] == ["state_not_kept"]
     assert [event.state for event in events] == ["started"]
 
 
-def test_a_clock_that_is_set_back_is_an_event_and_hides_none(tmp_path, monkeypatch):
+def test_clock_step_back_is_an_event_and_hides_no_events(tmp_path, monkeypatch):
     real = time.time
 
     def life(record):

@@ -1,4 +1,4 @@
-"""Questions for events: which ones are the answer, and when it comes."""
+"""Event queries: which events are returned, and when."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from relevo.observe.event_history import EventKind
         (Events(after=2, started_at=1.0), "abc"),
     ],
 )
-def test_who_knows_every_event_may_wait_and_who_followed_another_daemon_gets_all(request_: Events, names: str) -> None:
+def test_query_waits_only_if_up_to_date_and_a_stale_number_gets_all_events(request_: Events, names: str) -> None:
     async def ask() -> str:
         record = Record()
         for name in "abc":

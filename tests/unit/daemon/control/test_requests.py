@@ -1,4 +1,4 @@
-"""Requests of clients: each kind has its function, and what changes something is in the log with who asked."""
+"""Client requests: each type has a handler, and state changes are logged with the requester."""
 
 from __future__ import annotations
 
@@ -19,36 +19,36 @@ from tests.unit.daemon.fake_daemon import House
 
 
 @pytest.mark.parametrize("kind", get_args(schema.Request), ids=lambda kind: kind.__name__)
-def test_every_request_has_its_function(kind: type) -> None:
+def test_every_request_type_has_a_handler(kind: type) -> None:
     assert kind in answer.registry
 
 
-def test_a_refusal_is_in_the_log_too(tmp_path: Path) -> None:
+def test_rejected_request_is_logged(tmp_path: Path) -> None:
     async def ask() -> House:
         house = House(tmp_path)
-        with pytest.raises(ControlError, match="no alert is sent"):
+        with pytest.raises(ControlError, match="cannot send a test alert"):
             await handle(house, schema.TestAlert(by="uid 0"))
         await handle(house, schema.Plane())
         return house
 
     house = asyncio.run(ask())
     assert [line.partition(":")[0] for line in house.lines] == ["request"]
-    assert house.lines[0].startswith("request: testalert: refused, by uid 0: no alert is sent")
+    assert house.lines[0].startswith("request: testalert: refused, by uid 0: cannot send a test alert")
     assert house.record.history.latest(1)[0].state == "refused"
 
 
 @pytest.mark.parametrize(
     "request_", [schema.Failover("VI_9"), schema.Server("192.0.2.9", "10.0.0.1", ServerMode.DRAIN)], ids=["instance", "service"]
 )
-def test_what_does_not_exist_is_refused_as_such(tmp_path: Path, request_: schema.Request) -> None:
+def test_unknown_name_raises_unknown_name(tmp_path: Path, request_: schema.Request) -> None:
     part = SimpleNamespace(
         orders=ServerOrders(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None), process=None
     )
-    with pytest.raises(UnknownName, match="there is no"):
+    with pytest.raises(UnknownName, match=r"unknown (vrrp_instance|virtual server)"):
         asyncio.run(handle(House(tmp_path, part), request_))
 
 
-def test_the_event_of_an_order_says_who_gave_it_and_why(tmp_path: Path) -> None:
+def test_override_event_has_the_requester_and_reason(tmp_path: Path) -> None:
     orders = ServerOrders(tmp_path / "orders.json", lambda _: None, lambda _: None, lambda *_: None)
     house = House(tmp_path, SimpleNamespace(orders=orders))
     house.configuration = configuration(1)
@@ -58,7 +58,7 @@ def test_the_event_of_an_order_says_who_gave_it_and_why(tmp_path: Path) -> None:
     assert house.record.history.latest(1)[0].reason == r"uid 0, anna: disk\x0aswap"
 
 
-def test_who_is_content_with_a_former_status_waits_for_no_other(tmp_path: Path) -> None:
+def test_status_request_passes_its_maximum_age(tmp_path: Path) -> None:
     class Observed(House):
         ages: tuple[float, ...] = ()
 
@@ -78,5 +78,5 @@ def test_who_is_content_with_a_former_status_waits_for_no_other(tmp_path: Path) 
         (schema.Table(timeouts=PlaneTimeouts(tcp_s=60)), "table: set timeouts"),
     ],
 )
-def test_the_log_line_of_a_change_of_the_table_names_just_what_was_asked(request_: schema.Table, line: str) -> None:
+def test_table_change_is_described_exactly(request_: schema.Table, line: str) -> None:
     assert _describe(request_) == line

@@ -1,4 +1,4 @@
-"""A snapshot is collected once for all who ask meanwhile, and never before they ask."""
+"""Concurrent clients share one snapshot collection, which never starts before their requests."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relevo.daemon.control.snapshot_cache import Shared
 
 
 @pytest.mark.parametrize(("hangs_s", "later_get"), [(3600.0, 2), (0.0, 1)])
-def test_who_asks_together_gets_the_same_and_who_asks_later_something_newer_unless_it_hung(monkeypatch, hangs_s, later_get):
+def test_concurrent_clients_share_a_snapshot_and_later_ones_get_a_new_one_unless_it_hung(monkeypatch, hangs_s, later_get):
     monkeypatch.setattr(snapshot_cache, "HANGS_S", hangs_s)
 
     async def work() -> None:
@@ -28,7 +28,8 @@ def test_who_asks_together_gets_the_same_and_who_asks_later_something_newer_unle
         first = [asyncio.create_task(snapshots.get()) for _ in range(5)]
         while not begun:
             await asyncio.sleep(0)
-        later = [asyncio.create_task(snapshots.get()) for _ in range(5)]  # the first has begun: it may know nothing of these
+        # The first collection has started, and may be out of date for these.
+        later = [asyncio.create_task(snapshots.get()) for _ in range(5)]
         for _ in range(10):
             await asyncio.sleep(0)
         assert begun == 1
@@ -40,7 +41,7 @@ def test_who_asks_together_gets_the_same_and_who_asks_later_something_newer_unle
     asyncio.run(work())
 
 
-def test_who_is_content_with_something_older_gets_it_without_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_that_accepts_an_older_snapshot_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_cache, "LONGEST_PAUSE_S", 3600.0)
     monkeypatch.setattr(snapshot_cache, "PAUSE", 10**9)
 
@@ -69,7 +70,7 @@ def test_who_is_content_with_something_older_gets_it_without_a_pause(monkeypatch
     asyncio.run(work())
 
 
-def test_a_collection_that_takes_long_has_a_pause_behind_it() -> None:
+def test_slow_collection_is_followed_by_a_pause() -> None:
     async def work() -> float:
         async def collect() -> None:
             await asyncio.sleep(0.01)
@@ -85,7 +86,7 @@ def test_a_collection_that_takes_long_has_a_pause_behind_it() -> None:
 
 
 @pytest.mark.parametrize("age_s", [0.0, 60.0])
-def test_a_collection_that_fails_fails_for_those_who_wait_for_it_alone(age_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_collection_affects_only_its_own_clients(age_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_cache, "PAUSE", 0)
 
     async def work() -> None:
@@ -105,7 +106,7 @@ def test_a_collection_that_fails_fails_for_those_who_wait_for_it_alone(age_s: fl
     asyncio.run(work())
 
 
-def test_a_client_that_leaves_takes_nothing_from_the_others() -> None:
+def test_cancelled_client_does_not_affect_the_others() -> None:
     async def work() -> None:
         async def collect() -> str:
             await asyncio.sleep(0.02)

@@ -1,4 +1,4 @@
-"""The discovery worker and the supervisor's side of it: odd answers, and a slow disk."""
+"""The discovery worker and its component: malformed results, and a slow disk."""
 
 import asyncio
 import socket
@@ -23,7 +23,7 @@ SOURCE = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
 
 
 class Unreadable:
-    """An answer that cannot even be looked through."""
+    """A result that cannot be iterated."""
 
     def __iter__(self):
         raise RuntimeError("odd")
@@ -32,14 +32,14 @@ class Unreadable:
 @pytest.mark.parametrize(
     "odd",
     [
-        "'\ud800' is no server",
+        "invalid server '\ud800'",
         (FoundServer("10.0.0.1", 10**30),),
         (FoundServer("10.0.0.1", 80, 1.5),),
         (FoundServer(None, 80),),
         Unreadable(),
     ],
 )
-def test_an_odd_answer_is_told_and_the_next_good_one_heard(monkeypatch, odd):
+def test_malformed_result_is_reported_and_the_next_one_is_processed(monkeypatch, odd):
     monkeypatch.setattr("relevo.daemon.discovery.worker.PAUSE_S", 0)
 
     async def story():
@@ -74,7 +74,7 @@ def test_an_odd_answer_is_told_and_the_next_good_one_heard(monkeypatch, odd):
     assert told.problem or told.servers[0].address not in ("10.0.0.1", None)
 
 
-def test_a_source_sees_the_token_that_counts_now(monkeypatch):
+def test_source_uses_the_current_token(monkeypatch):
     monkeypatch.setattr("relevo.daemon.discovery.worker.PAUSE_S", 0)
     source = msgspec.structs.replace(SOURCE, token_file="/etc/token")
 
@@ -114,7 +114,7 @@ virtual_server 192.0.2.1 80 {
 
 
 class Rig:
-    """The supervisor's side with a service. ``changed`` is set when it has other servers."""
+    """The discovery component with one service. ``changed`` is set when its servers change."""
 
     def __init__(self, folder, source):
         self.file = folder / "discovered.json"
@@ -136,7 +136,7 @@ class Rig:
         return [each["address"] for each in servers]
 
 
-def test_a_slow_disk_keeps_nobody_waiting_and_has_the_last_servers_in_the_end(monkeypatch, tmp_path):
+def test_slow_disk_does_not_block_and_stores_the_latest_servers(monkeypatch, tmp_path):
     monkeypatch.setattr(component, "PAUSE_S", 0)
     released, writing, most = threading.Event(), [], []
 
@@ -162,10 +162,10 @@ def test_a_slow_disk_keeps_nobody_waiting_and_has_the_last_servers_in_the_end(mo
         assert rig.stored() == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 
     asyncio.run(story())
-    assert most == [1, 1], "one at a time, and what was outdated never"
+    assert most == [1, 1], "writes are serialised, and outdated lists are skipped"
 
 
-def test_what_a_command_says_can_be_shown(monkeypatch, tmp_path):
+def test_invalid_command_output_can_be_encoded_in_the_snapshot(monkeypatch, tmp_path):
     async def output_of(*_):
         return b'["\\ud800"]'
 
@@ -178,14 +178,14 @@ def test_what_a_command_says_can_be_shown(monkeypatch, tmp_path):
             while not rig.house.lines:
                 await asyncio.sleep(0.001)
         (shown,) = (await rig.part.snapshot())["sources"]
-        assert msgspec.json.decode(msgspec.json.encode(shown))["problem"] == "entry 1: '\\ud800' is no server"
+        assert msgspec.json.decode(msgspec.json.encode(shown))["problem"] == "entry 1: invalid server '\\ud800'"
         await rig.part.end()
 
     asyncio.run(story())
 
 
 class Balancer:
-    """Stands in for the part of the balancer."""
+    """A fake balancer component."""
 
     awaits_servers = False
 
@@ -197,7 +197,7 @@ class Balancer:
         self.started.set()
 
 
-def test_the_first_balancer_waits_until_every_service_has_servers(monkeypatch, tmp_path):
+def test_first_balancer_waits_until_every_service_has_servers(monkeypatch, tmp_path):
     monkeypatch.setattr(component, "PAUSE_S", 0)
     text = CONF % "http http://192.0.2.1/" + CONF.replace("192.0.2.1 80", "192.0.2.2 80") % "http http://192.0.2.2/"
 
@@ -209,7 +209,7 @@ def test_the_first_balancer_waits_until_every_service_has_servers(monkeypatch, t
         discovery.match(discovery.complete(configuration))
         one, other = (service.discovery.sources[0] for service in configuration.virtual_servers)
         discovery.take(SourceAnswer(one, (ONE,)))
-        await until(lambda: house.news != [])  # the others have heard of the first servers
+        await until(lambda: house.news != [])  # the first servers have been broadcast
         await asyncio.sleep(0.01)
         assert balancer.awaits_servers
         assert not balancer.started.is_set()
@@ -221,11 +221,11 @@ def test_the_first_balancer_waits_until_every_service_has_servers(monkeypatch, t
     asyncio.run(story())
 
 
-def test_another_token_reaches_the_worker_and_a_missing_one_is_said_once(monkeypatch, tmp_path):
+def test_new_token_reaches_the_worker_and_a_missing_one_is_logged_once(monkeypatch, tmp_path):
     monkeypatch.setattr(component, "TOKENS_S", 0.001)
     file, looks = tmp_path / "token", []
     file.write_text("one\n")
-    file.chmod(0o644)  # as Kubernetes has it
+    file.chmod(0o644)  # the mode that Kubernetes uses
 
     def read_token(path, real=component.read_token):
         looks.append(path)
@@ -249,7 +249,7 @@ def test_another_token_reaches_the_worker_and_a_missing_one_is_said_once(monkeyp
     asyncio.run(story())
 
 
-def test_whatever_is_wrong_with_a_command_it_runs_again(monkeypatch, tmp_path):
+def test_command_runs_again_after_any_error(monkeypatch, tmp_path):
     asked = []
 
     async def output_of(*_):
@@ -268,7 +268,7 @@ def test_whatever_is_wrong_with_a_command_it_runs_again(monkeypatch, tmp_path):
     asyncio.run(story())
 
 
-def test_a_file_can_be_read_where_its_link_leads_and_in_a_folder_that_is_made_later(tmp_path):
+def test_sandbox_covers_symlink_targets_and_directories_created_later(tmp_path):
     for name in ("named", "real"):
         (tmp_path / name).mkdir()
     (tmp_path / "named" / "servers").symlink_to(tmp_path / "real" / "servers")
@@ -276,7 +276,7 @@ def test_a_file_can_be_read_where_its_link_leads_and_in_a_folder_that_is_made_la
     assert set(_folders(str(tmp_path / "later" / "servers"))) == {tmp_path}
 
 
-def test_an_answer_that_is_believed_later_is_said(monkeypatch, tmp_path):
+def test_delayed_acceptance_of_a_result_is_logged(monkeypatch, tmp_path):
     async def story():
         rig = Rig(tmp_path, "http http://192.0.2.1/")
         monkeypatch.setattr(rig.part._discovered, "expire", lambda _: [Log("it names 2 servers")])
@@ -287,7 +287,7 @@ def test_an_answer_that_is_believed_later_is_said(monkeypatch, tmp_path):
     asyncio.run(story())
 
 
-def test_a_reload_from_written_servers_to_a_source_leaves_the_pool_its_servers(tmp_path):
+def test_reload_from_static_servers_to_discovery_keeps_the_servers(tmp_path):
     async def story():
         house = House(tmp_path)
         house.configuration = compile_text(CONF.replace("discover %s", "").replace("*", "10.0.0.1"), "a.conf").configuration
@@ -299,7 +299,7 @@ def test_a_reload_from_written_servers_to_a_source_leaves_the_pool_its_servers(t
     asyncio.run(story())
 
 
-def test_a_command_with_host_names_is_heard_again_when_it_is_put_back(monkeypatch, tmp_path):
+def test_command_with_host_names_is_reported_again_after_being_readded(monkeypatch, tmp_path):
     async def output_of(*_):
         return b"web.example"
 

@@ -1,4 +1,4 @@
-"""A confined process may not be able to read Python's own files: what a source needs has been imported by then."""
+"""A confined process may be unable to read Python's own files, so everything that a source needs is imported beforehand."""
 
 import json
 import socketserver
@@ -54,7 +54,7 @@ worker.serve(Start(tuple(sources)), theirs)
 
 @pytest.fixture
 def server(tmp_path):
-    """A list of servers by TLS, whoever asks for what."""
+    """A TLS server that responds to every request with a server list."""
     certificate, key = self_signed(tmp_path)
     (tmp_path / "cert.pem").write_bytes((tmp_path / certificate).read_bytes())
 
@@ -81,7 +81,7 @@ def server(tmp_path):
 
 
 class Names(socketserver.StreamRequestHandler):
-    """A name server by TCP, where every name has an alias and an address."""
+    """A TCP name server in which every name has a CNAME and an address."""
 
     def handle(self):
         while size := self.rfile.read(2):

@@ -1,4 +1,4 @@
-"""The mail process: started for an alert, without privileges, ended when nothing waits; an alert is lost by no death of it."""
+"""The mail process starts on demand, runs unprivileged, exits when idle, and loses no alert if it dies."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def process_of(box: Mailbox) -> int:
     return box._process.pid
 
 
-def test_alerts_arrive_in_order_and_the_process_ends_when_nothing_waits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_alerts_arrive_in_order_and_the_idle_process_exits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mailer, "IDLE_S", 0.1)
 
     async def test() -> None:
@@ -66,7 +66,7 @@ def test_alerts_arrive_in_order_and_the_process_ends_when_nothing_waits(tmp_path
             box, _ = mailbox(tmp_path, server)
             for subject in "abc":
                 box.send(Alert(subject, "body"))
-            await until(lambda: len(inbox.subjects) == 3 and box._process is None, "three mails, and the end of the process")
+            await until(lambda: len(inbox.subjects) == 3 and box._process is None, "three emails, and the exit of the process")
             assert inbox.subjects == ["[LVS_1] a", "[LVS_1] b", "[LVS_1] c"]
             assert os.listdir(tmp_path / "mail") == []
             box.send(Alert("d", "body"))
@@ -77,17 +77,17 @@ def test_alerts_arrive_in_order_and_the_process_ends_when_nothing_waits(tmp_path
 
 
 async def arrives_and_logs(folder: Path, line: str) -> None:
-    """Send an alert; it must arrive, and the log must say what was in its way."""
+    """Send an alert, and assert that it arrives and that the log has ``line``."""
     inbox = Inbox()
     async with mail_server(inbox) as server:
         box, log = mailbox(folder, server)
         box.send(Alert("a", "body"))
-        await until(lambda: inbox.subjects == ["[LVS_1] a"], "the mail")
+        await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
         assert line in log.text
         await box.flush(1.0)
 
 
-def test_a_system_without_room_for_a_process_delays_an_alert(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fork_failure_delays_an_alert(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fork, refused = child.fork_connected, []
 
     def refuse_once(*how: Any) -> Any:
@@ -98,12 +98,10 @@ def test_a_system_without_room_for_a_process_delays_an_alert(tmp_path: Path, mon
 
     monkeypatch.setattr(child, "fork_connected", refuse_once)
 
-    run(
-        lambda: arrives_and_logs(tmp_path, "mail process cannot be started: Resource temporarily unavailable: next try in 0.05 s")
-    )
+    run(lambda: arrives_and_logs(tmp_path, "mail process failed to start (Resource temporarily unavailable): retrying in 0.05 s"))
 
 
-def test_alerts_leave_though_the_disk_is_read_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_alerts_are_sent_with_a_read_only_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise OSError(30, "Read-only file system")
 
@@ -113,16 +111,16 @@ def test_alerts_leave_though_the_disk_is_read_only(tmp_path: Path, monkeypatch: 
     run(lambda: arrives_and_logs(tmp_path, "Read-only file system"))
 
 
-def test_a_process_that_cannot_enter_its_folder_is_where_it_may_not_write(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_process_changes_to_root_directory_if_the_queue_is_unusable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "mail").write_text("a file in the folder's place")
-    assert mailer._enter(tmp_path / "mail") == [f"mail queue: {tmp_path / 'mail'}: File exists"]
+    assert mailer._enter(tmp_path / "mail") == [f"cannot prepare the mail queue directory {tmp_path / 'mail'}: File exists"]
     assert Path.cwd() == Path("/")
 
 
-def test_a_process_that_has_said_all_and_does_not_end_delays_no_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_process_that_lingers_after_closing_its_channel_does_not_delay_the_stop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def linger(folder: Path, sock: Any) -> None:
         heard = b""
         while b"Finish" not in heard:
@@ -140,7 +138,7 @@ def test_a_process_that_has_said_all_and_does_not_end_delays_no_stop(tmp_path: P
     run(test)
 
 
-def test_an_alert_whose_process_dies_is_sent_by_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_alert_is_sent_by_the_replacement_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     serve = mailer.serve
 
     def die(folder: Path, sock: Any) -> None:
@@ -154,17 +152,15 @@ def test_an_alert_whose_process_dies_is_sent_by_the_next(tmp_path: Path, monkeyp
             monkeypatch.setattr(mailer, "serve", die)
             box.send(Alert("a", "body"))
             monkeypatch.setattr(mailer, "serve", serve)
-            await until(lambda: inbox.subjects == ["[LVS_1] a"], "the mail")
-            assert "was ended by signal 9" in log.text
+            await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
+            assert "was killed by signal 9" in log.text
             await box.flush(1.0)
 
     run(test)
 
 
 @pytest.mark.parametrize("data", [b"\xff" * 64, b"\0\0\0\1\xc1", b"\0\0\0\2\x93\1"])
-def test_a_process_that_sends_what_is_no_message_is_replaced(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data: bytes
-) -> None:
+def test_process_that_sends_an_invalid_message_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data: bytes) -> None:
     serve = mailer.serve
 
     def lie(folder: Path, sock: Any) -> None:
@@ -178,14 +174,14 @@ def test_a_process_that_sends_what_is_no_message_is_replaced(
             monkeypatch.setattr(mailer, "serve", lie)
             box.send(Alert("a", "body"))
             monkeypatch.setattr(mailer, "serve", serve)
-            await until(lambda: inbox.subjects == ["[LVS_1] a"], "the mail")
-            assert "a message that is none" in log.text
+            await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
+            assert "killed after sending an invalid message" in log.text
             await box.flush(1.0)
 
     run(test)
 
 
-def test_an_alert_of_a_process_that_died_is_sent_when_the_daemon_stops(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_sends_the_alerts_of_a_dead_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     serve = mailer.serve
     monkeypatch.setattr(mailboxes, "RESTART_S", 3600.0)
 
@@ -203,7 +199,7 @@ def test_an_alert_of_a_process_that_died_is_sent_when_the_daemon_stops(tmp_path:
     run(test)
 
 
-def test_alerts_without_end_are_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_alerts_beyond_the_limit_are_dropped_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mailboxes, "MAX_UNSTORED", 3)
 
     async def test() -> None:
@@ -218,16 +214,16 @@ def test_alerts_without_end_are_counted(tmp_path: Path, monkeypatch: pytest.Monk
     run(test)
 
 
-def test_mails_on_disk_are_sent_after_a_crash_and_after_a_restart(tmp_path: Path) -> None:
+def test_queued_emails_are_sent_after_a_crash_and_after_a_restart(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Inbox()
         inbox.answers = ["451 later"] * 3
         async with mail_server(inbox) as server:
             box, _ = mailbox(tmp_path, server)
             box.send(Alert("a", "body"))
-            await until(lambda: box.snapshot().last_error != "", "a refusal")
+            await until(lambda: box.snapshot().last_error != "", "a rejection")
             os.kill(process_of(box), 9)
-            await until(lambda: box._process is None, "its end")
+            await until(lambda: box._process is None, "its exit")
             inbox.answers.clear()
             await until(lambda: inbox.subjects == ["[LVS_1] a"], "the mail, by the next process")
             inbox.answers = ["451 later"] * 3
@@ -236,13 +232,13 @@ def test_mails_on_disk_are_sent_after_a_crash_and_after_a_restart(tmp_path: Path
             inbox.answers.clear()
             later, _ = mailbox(tmp_path, server)
             later.recover()
-            await until(lambda: inbox.subjects[1:] == ["[LVS_1] b"], "the mail of the former daemon")
+            await until(lambda: inbox.subjects[1:] == ["[LVS_1] b"], "the email of the previous daemon")
             await later.flush(1.0)
 
     run(test)
 
 
-def test_mails_of_the_first_release_are_sent_by_the_process_without_privileges(tmp_path: Path) -> None:
+def test_queue_files_of_the_first_release_are_sent(tmp_path: Path) -> None:
     async def test() -> None:
         inbox = Inbox()
         async with mail_server(inbox) as server:
@@ -251,14 +247,14 @@ def test_mails_of_the_first_release_are_sent_by_the_process_without_privileges(t
             box._folder.mkdir(exist_ok=True)
             (box._folder / "000000000001.eml").write_text(f"{headers}\n\nbody\n")
             box.recover()
-            await until(lambda: inbox.subjects == ["[LVS_1] a"], "the mail")
+            await until(lambda: inbox.subjects == ["[LVS_1] a"], "the email")
             await box.flush(1.0)
         assert list(tmp_path.rglob("*.eml")) == []
 
     run(test)
 
 
-def test_without_mails_on_disk_there_is_no_process(tmp_path: Path) -> None:
+def test_no_process_starts_with_an_empty_queue(tmp_path: Path) -> None:
     async def test() -> None:
         box, _ = mailbox(tmp_path, Endpoint("127.0.0.1", 9))
         box.recover()
@@ -269,7 +265,7 @@ def test_without_mails_on_disk_there_is_no_process(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root has privileges to give up")
-def test_the_process_has_a_user_of_its_own_and_so_has_the_queue(tmp_path: Path) -> None:
+def test_process_and_queue_belong_to_the_mail_user(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
 
     async def test() -> None:
@@ -287,8 +283,8 @@ def test_the_process_has_a_user_of_its_own_and_so_has_the_queue(tmp_path: Path) 
     run(test)
 
 
-def test_nothing_is_imported_without_privileges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Python itself may be where only root can read. A name, TLS, a password: everything that a delivery can need."""
+def test_nothing_is_imported_inside_the_sandbox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python's files may be readable only by root. The delivery uses a host name, TLS and a password, to cover all imports."""
     confine = sandbox.confine
 
     class Refuse:
@@ -302,7 +298,7 @@ def test_nothing_is_imported_without_privileges(tmp_path: Path, monkeypatch: pyt
         return refused
 
     monkeypatch.setattr(sandbox, "confine", confine_and_import_nothing)
-    with tempfile.TemporaryDirectory() as folder:  # pytest's own is for its user alone
+    with tempfile.TemporaryDirectory() as folder:  # pytest's directory is private to its user
         Path(folder).chmod(0o755)
         certificate, key = self_signed(Path(folder))
         context = server_tls(certificate, key)
@@ -321,14 +317,14 @@ def _deliver_with_everything(tmp_path: Path, context: ssl.SSLContext) -> None:
             account = {"user": "relevo", "password_file": str(tmp_path / "password"), "security": "starttls"}
             box, log = mailbox(tmp_path, Endpoint("localhost", server.port), **account)
             box.send(Alert("a", "body with ü"))
-            await until(lambda: inbox.subjects or log.text, "the mail")
+            await until(lambda: inbox.subjects or log.text, "the email")
             assert inbox.subjects == ["[LVS_1] a"], log.text
             await box.flush(1.0)
 
     run(test)
 
 
-def test_alerts_go_to_a_webhook_whose_url_only_the_supervisor_can_read(tmp_path: Path) -> None:
+def test_webhook_url_is_read_from_a_private_file(tmp_path: Path) -> None:
     async def test() -> None:
         receiver = Receiver()
         async with listening(receiver) as url:
@@ -348,7 +344,7 @@ def test_alerts_go_to_a_webhook_whose_url_only_the_supervisor_can_read(tmp_path:
 
 
 @pytest.mark.parametrize(("content", "mode"), [("https://example.com/", 0o644), ("example.com", 0o600), ("", 0o600)])
-def test_an_alert_waits_until_the_file_has_a_url_that_others_cannot_read(tmp_path: Path, content: str, mode: int) -> None:
+def test_alert_waits_until_the_webhook_file_is_valid_and_private(tmp_path: Path, content: str, mode: int) -> None:
     async def test() -> None:
         receiver, log, file = Receiver(), Log(), tmp_path / "webhook"
         async with listening(receiver) as url:

@@ -1,4 +1,4 @@
-"""The mail process, without one: what it does with the alerts that come together."""
+"""The mail worker, run in the test's process: batching of alerts."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.unit.alerts.smtp import ADDRESS, settings
 
 
 class Channel:
-    """Has messages that come together, and notes the answers, and the files that are there before each message."""
+    """Delivers a batch of messages. Records the responses, and the queue files that exist before each message."""
 
     def __init__(self, *messages: Any) -> None:
         self.sent: list[Any] = []
@@ -57,7 +57,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def take(*messages: Any) -> Channel:
-    """Have a process take these messages; its mail server is a port of our own where nobody listens."""
+    """Run a worker with these messages. Its mail server is a local port without a listener."""
 
     async def run(server: Endpoint) -> Channel:
         channel = Channel(Settings(settings(server), "LVS_1"), *messages)
@@ -73,24 +73,24 @@ def post(number: int) -> Post:
     return Post(number, "subject", "body", 0.0)
 
 
-def test_alerts_that_come_together_are_one_file_and_one_answer() -> None:
+def test_batch_of_alerts_is_one_file_and_one_acknowledgement() -> None:
     channel = take(*map(post, (1, 2, 3)))
     assert [each for each in channel.sent if isinstance(each, Stored)] == [Stored(3)]
     assert os.listdir() == ["000000000001-000000000003.mail"]
 
 
-def test_an_alert_goes_where_the_file_said_when_it_came() -> None:
+def test_alert_uses_the_settings_in_effect_when_it_arrived() -> None:
     channel = take(post(1), Settings(Mail(), "LVS_1"))
     assert channel.files == [[], [], [], ["000000000001.mail"]]
 
 
-def test_an_alert_has_the_time_at_which_it_was_sent_and_one_for_the_webhook_is_no_mail(tmp_path: Path) -> None:
+def test_alert_keeps_its_time_and_a_webhook_only_alert_is_not_emailed(tmp_path: Path) -> None:
     take(Post(1, "subject", "body", 7.0), Post(2, "subject", "body", 8.0, mail=False))
     (file,) = tmp_path.iterdir()
     assert msgspec.json.decode(file.read_bytes(), type=StoredAlert).at == 7.0
 
 
-def test_what_became_of_the_alerts_is_the_last_word() -> None:
+def test_counters_are_the_last_message() -> None:
     *_, count, end = take(post(1), Finish(0.0)).sent
     assert isinstance(count, Count)
     assert (count.mail.waiting, end) == (1, "closed")

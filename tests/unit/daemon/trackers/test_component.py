@@ -1,4 +1,4 @@
-"""What the supervisor does for trackers."""
+"""The supervisor's tracker component."""
 
 import asyncio
 import contextlib
@@ -11,7 +11,7 @@ from relevo.model.trackers import Trackers
 from tests.unit.daemon.fake_daemon import House, until
 
 
-def test_a_few_scripts_start_before_the_supervisor_does_other_things(monkeypatch, tmp_path):
+def test_concurrent_script_starts_are_limited(monkeypatch, tmp_path):
     present, seen = [], []
 
     async def run_command(argv, *, starting=None, **_):

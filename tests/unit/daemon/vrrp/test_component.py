@@ -1,4 +1,4 @@
-"""What the supervisor tells the director."""
+"""The supervisor's messages to the VRRP process."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from relevo.node.vrrp.effects import InstanceChanged
 from tests.unit.daemon.fake_daemon import House, Told
 
 
-def test_a_reload_and_the_question_what_it_would_do_come_with_the_keys_of_the_new_file(tmp_path: Path) -> None:
+def test_reload_and_dry_run_carry_the_keys_of_the_new_configuration(tmp_path: Path) -> None:
     file = tmp_path / "key"
     file.write_bytes(b"5a" * 32)
     file.chmod(0o600)
@@ -34,7 +34,7 @@ def test_a_reload_and_the_question_what_it_would_do_come_with_the_keys_of_the_ne
 
 
 class Trackers:
-    """Stands in for the trackers, of which there are none."""
+    """A fake tracker component without trackers."""
 
     def observed(self) -> tuple[()]:
         return ()
@@ -44,8 +44,8 @@ def start_of(part: DirectorPart) -> Any:
     return cast(Any, part.body()).args[0]
 
 
-@pytest.mark.parametrize("how", ["taken back", "master again"])
-def test_what_was_handed_over_stays_so_until_it_is_taken_back_or_master_again(how: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("how", ["undone", "master again"])
+def test_planned_failover_persists_until_undone_or_master_again(how: str, tmp_path: Path) -> None:
     async def work() -> None:
         part = DirectorPart(House(tmp_path, Trackers()))
         part.take(InstanceChanged("V", "MASTER", 150, in_words("")))
@@ -54,7 +54,7 @@ def test_what_was_handed_over_stays_so_until_it_is_taken_back_or_master_again(ho
         part.take(InstanceChanged("V", "BACKUP", 150, in_words("")))
         await handing
         assert start_of(part).handed_over == {"V"}
-        if how == "taken back":
+        if how == "undone":
             part.take_back("V")
         else:
             part.take(InstanceChanged("V", "MASTER", 150, in_words("")))

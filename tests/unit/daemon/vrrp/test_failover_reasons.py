@@ -1,4 +1,4 @@
-"""What a node tells the other directors when it leaves, and what it keeps of its own takeovers."""
+"""The reasons that a node sends its peers when it steps down, and those that it records for its own takeovers."""
 
 import asyncio
 
@@ -23,7 +23,7 @@ FILE = Configuration(
 
 
 def told(tmp_path, story):
-    """What the others hear last of a node that is master of everything, and lives through a story."""
+    """Run a scenario on a node that is master of all instances, and return the step-down reasons that it sends."""
 
     async def work():
         house = House(tmp_path)
@@ -39,16 +39,16 @@ def told(tmp_path, story):
     return asyncio.run(work())
 
 
-def test_a_group_is_handed_over_in_one_message_and_both_nodes_name_who_asked(tmp_path):
+def test_sync_group_failover_is_one_message_and_names_the_requester(tmp_path):
     def story(causes, _):
         causes.hand_over("VI_1", "anna")
         change = causes.of_instance(InstanceChanged("VI_1", "BACKUP", 100, Reason(Why.HANDED_OVER, (PEER,))))
-        assert str(change.reason) == f"handed over to {PEER} by anna"
+        assert str(change.reason) == f"planned failover to {PEER} requested by anna"
 
-    assert told(tmp_path, story) == [[([1, 2], "handed over by anna")]]
+    assert told(tmp_path, story) == [[([1, 2], "planned failover requested by anna")]]
 
 
-def test_what_is_master_after_all_or_again_has_not_left(tmp_path):
+def test_instance_that_stays_or_becomes_master_has_no_step_down_reason(tmp_path):
     def story(causes, _):
         causes.hand_over("VI_1", "anna")
         causes.stay()
@@ -56,32 +56,32 @@ def test_what_is_master_after_all_or_again_has_not_left(tmp_path):
             causes.of_instance(InstanceChanged(name, "FAULT", 100, in_words("no cable")))
         causes.of_instance(InstanceChanged("VI_3", "MASTER", 100, Reason(Why.OWNER)))
 
-    assert told(tmp_path, story) == [[([2], "it went into FAULT: no cable")]]
+    assert told(tmp_path, story) == [[([2], "it entered FAULT state: no cable")]]
 
 
-def test_a_late_word_goes_into_the_event_the_status_and_the_news_of_the_director(tmp_path):
+def test_late_reason_amends_the_event_the_status_and_the_peer_event(tmp_path):
     def story(causes, house):
         causes.hear(HelloTaken(PEER, Hello("lb2", 1.0, 1)))
         change = causes.of_instance(InstanceChanged("VI_1", "MASTER", 100, GAVE_UP))
         house.record.add(EventKind.INSTANCE, "VI_1", "MASTER", change.reason)
         causes.hear(HelloTaken(PEER, Hello("lb2", 2.0, 1, departures=(Departure(b"\1", Reason(Why.DAEMON_DIED), 9.0),))))
-        died = "its daemon was killed, or crashed"
+        died = "its daemon crashed or was killed"
         assert [(event.state, event.reason) for event in house.record.history.latest(9)] == [
-            ("MASTER", f"master {PEER} gave it up: {died}"),
+            ("MASTER", f"master {PEER} stepped down: {died}"),
             ("EXPLAINED", died),
         ]
         (router,) = causes.of_snapshot(DirectorSnapshot(instances=(instance(why=GAVE_UP),))).instances
-        assert router.reason == f"master {PEER} gave it up: {died}"
+        assert router.reason == f"master {PEER} stepped down: {died}"
         assert str(causes.of_director(DirectorChanged(PEER, "lb2", heard=True)).reason) == died
 
     told(tmp_path, story)
 
 
-def test_the_next_daemon_knows_the_last_takeover_and_tells_of_a_death(tmp_path):
+def test_next_daemon_recovers_the_last_takeover_and_reports_a_crash(tmp_path):
     def story(causes, _):
         takeover = Event(number=0, at=NOW - 7200, kind=EventKind.INSTANCE, name="VI_1", state="MASTER", why=GAVE_UP)
         causes.recover([takeover], Reason(Why.MACHINE_DIED))
         (router,) = causes.of_snapshot(DirectorSnapshot(instances=(instance(),))).instances
         assert f"It last took over 2 h 0 min ago: {GAVE_UP}." in map(str, explained(router, NOW))
 
-    assert told(tmp_path, story) == [[([1, 2, 3], "its machine went down without a stop")]]
+    assert told(tmp_path, story) == [[([1, 2, 3], "its host went down without a clean shutdown")]]

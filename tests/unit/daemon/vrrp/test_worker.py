@@ -1,4 +1,4 @@
-"""The director worker: the keys that it signs with, plans, which change nothing and end nobody, and links."""
+"""The VRRP process: signing keys, dry runs without side effects, and links."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FORMER, OTHER = (Key(b"hex:" + digits * 32) for digits in (b"5a", b"a5"))
 
 
 class Channel:
-    """Stands in for the channel to the supervisor."""
+    """A fake channel to the supervisor."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.socket = sock
@@ -39,7 +39,7 @@ class Channel:
 
 
 def keys_after(*messages: Any) -> tuple[dict[str, bytes], list[str]]:
-    """Return the keys of a worker that began with ``FORMER``, and the reasons of what it holds."""
+    """Return the keys and the problem reasons of a worker that started with ``FORMER`` and then received these messages."""
     with socket.socket() as sock:
         channel = Channel(sock)
         worker = DirectorWorker(Start(Configuration()), cast(Any, channel), {FILE: FORMER}, bytearray(SIZE))
@@ -48,7 +48,7 @@ def keys_after(*messages: Any) -> tuple[dict[str, bytes], list[str]]:
     return worker._keys, [said.why for said in channel.sent if isinstance(said, Hold)]
 
 
-def test_a_reload_brings_the_key_that_the_file_has_now() -> None:
+def test_reload_replaces_the_key() -> None:
     assert keys_after(Reload(1, Configuration(), {FILE: OTHER})) == ({FILE: OTHER.key}, [])
 
 
@@ -56,21 +56,21 @@ def test_a_reload_brings_the_key_that_the_file_has_now() -> None:
     ("key", "reason"),
     [
         (Key(error="others may read the key", hint="chmod 600"), "others may read the key"),
-        (Key(b"hex:5a5a5a5a5a5a"), "a key has"),
+        (Key(b"hex:5a5a5a5a5a5a"), "the key must be"),
     ],
 )
-def test_the_former_key_is_used_while_its_file_has_none(key: Key, reason: str) -> None:
+def test_previous_key_is_used_while_its_file_is_unusable(key: Key, reason: str) -> None:
     keys, log = keys_after(*[Reload(1, Configuration(), {FILE: key})] * 2)
     assert keys == {FILE: FORMER.key}
-    assert all(reason in line and "; the former key is used" in line for line in log)
+    assert all(reason in line and "; the previous key stays in use" in line for line in log)
     assert len(log) == 2
 
 
-def test_a_question_what_a_reload_would_do_replaces_no_key() -> None:
+def test_dry_run_replaces_no_key() -> None:
     assert keys_after(Rehearse(1, Configuration(), {FILE: OTHER})) == ({FILE: FORMER.key}, [])
 
 
-def test_a_question_is_answered_with_the_keys_that_a_reload_would_use(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dry_run_uses_the_keys_that_a_reload_would_use(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[Configuration] = []
     monkeypatch.setattr(module, "rehearse_director", lambda _, given, now: asked.append(given.configuration) or [])
     signatures = AuthHmac((HmacKey(1, file=FILE), HmacKey(2, file=NEW)), active_key=1)
@@ -88,21 +88,21 @@ def worker() -> Iterator[DirectorWorker]:
         yield DirectorWorker(Start(Configuration()), DirectorChannel(ours, ToWorker), {}, bytearray(SIZE))
 
 
-def test_a_director_can_say_what_a_reload_would_do(worker: DirectorWorker) -> None:
+def test_dry_run_succeeds(worker: DirectorWorker) -> None:
     assert worker._rehearse(Rehearse(7, Configuration())).error == ""
 
 
-def test_a_plan_that_fails_is_said_and_ends_no_master(worker: DirectorWorker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dry_run_error_is_reported_and_not_fatal(worker: DirectorWorker, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> None:
         raise RuntimeError("odd")
 
     monkeypatch.setattr(module, "rehearse_director", fail)
     said = worker._rehearse(Rehearse(7, Configuration()))
-    assert (said.number, said.error) == (7, "the director cannot say what it would do: RuntimeError('odd')")
+    assert (said.number, said.error) == (7, "the dry run failed in the VRRP process: RuntimeError('odd')")
 
 
 @pytest.mark.parametrize("operation", [RaiseLink, LowerLink])
-def test_a_link_that_cannot_be_set_up_is_told_as_such(operation: type[RaiseLink | LowerLink]) -> None:
+def test_link_failure_records_whether_it_was_being_set_up(operation: type[RaiseLink | LowerLink]) -> None:
     def refuse(_: object) -> str:
         raise HostError("in use")
 

@@ -1,4 +1,4 @@
-"""What the web worker may ask for, whoever has taken it over."""
+"""Limits on the web process's requests, which hold even if it is compromised."""
 
 from __future__ import annotations
 
@@ -31,20 +31,20 @@ NEVER = (schema.Stop(), schema.Plan("/etc/shadow"), schema.Table(), schema.Table
 
 
 @pytest.mark.parametrize("request_", [*LOOKS, *CHANGES, *NEVER], ids=lambda each: type(each).__name__.lower())
-def test_it_may_ask_for_what_the_block_allows_and_no_more(request_: schema.Request) -> None:
+def test_only_requests_that_the_web_block_permits_are_allowed(request_: schema.Request) -> None:
     for web, allowed in ((Web(), LOOKS), (Web(write_token="/t"), (*LOOKS, *CHANGES)), (Web(sockets=("/s",)), (*LOOKS, *CHANGES))):
         assert (refusal(request_, web) == "") is (request_ in allowed)
 
 
 def part_with(folder: Path, monkeypatch: pytest.MonkeyPatch, handle: Any) -> tuple[WebPart, Told]:
-    """Return the part of a daemon that handles requests in this way, and what its worker is told."""
+    """Return a web component that uses this request handler, and its fake worker."""
     monkeypatch.setattr(module, "handle", handle)
     part, told = WebPart(House(folder)), Told()
     part._declared, part.process = Web(write_token="/t"), told.as_process()
     return part, told
 
 
-def test_only_so_many_questions_are_answered_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_requests_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def never(*_: Any) -> None:
         await asyncio.Event().wait()
 
@@ -57,7 +57,7 @@ def test_only_so_many_questions_are_answered_at_a_time(tmp_path: Path, monkeypat
     assert asyncio.run(ask()) == [MAX_CALLS, MAX_CALLS + 1, MAX_CALLS + 2]
 
 
-def test_the_log_says_who_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_is_attributed_to_the_web_client(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[schema.Request] = []
 
     async def handle(_: Any, request: schema.Request) -> schema.Done:
@@ -74,7 +74,7 @@ def test_the_log_says_who_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("name", ["certificate", "key", "read_token", "write_token"])
-def test_a_reload_replaces_the_worker_only_if_a_token_a_certificate_or_a_socket_is_another(
+def test_reload_replaces_the_worker_only_if_a_token_certificate_or_socket_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     """Its clients lose their connections, and one of them may have asked for the reload."""
@@ -100,9 +100,7 @@ def test_a_reload_replaces_the_worker_only_if_a_token_a_certificate_or_a_socket_
     assert stopped == ["renew web"] * 2
 
 
-def test_the_snapshot_has_the_certificate_that_the_worker_shows_and_not_what_is_in_the_file_by_now(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_snapshot_has_the_certificate_in_use_not_the_one_on_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     part, _ = part_with(tmp_path, monkeypatch, None)
     shown = Certificate(name="/etc/relevo/web.pem", fingerprint_sha256="ab", begins_at=0.0, ends_at=1.0)
     part._handle(Shown(shown))
