@@ -1,4 +1,4 @@
-"""What the sources say, as the supervisor can read it."""
+"""Sanitising of discovery results and error texts before they are sent to the supervisor."""
 
 import h11
 import msgspec
@@ -25,7 +25,7 @@ SOURCE = Source(kind=SourceKind.HTTP, at="http://192.0.2.1/")
         (FoundServer("2001:db8:", 80), "[2001:db8:]:80"),
     ],
 )
-def test_what_is_no_server_can_be_sent_and_named(odd, shown):
+def test_invalid_server_is_serialisable_and_identifiable(odd, shown):
     good = FoundServer("10.0.0.2", 80, 5)
     answer = checked((odd, good))
     assert answer == (FoundServer(shown), good)
@@ -33,31 +33,31 @@ def test_what_is_no_server_can_be_sent_and_named(odd, shown):
     assert normal(answer[0]) is None
 
 
-def test_a_problem_is_one_line_that_can_be_encoded():
-    assert checked("'\ud800'\nis no server: Größe") == "'\\ud800'\\nis no server: Größe"
+def test_error_text_is_one_encodable_line():
+    assert checked("'\ud800'\nis invalid: Größe") == "'\\ud800'\\nis invalid: Größe"
     assert len(checked("x" * 10**6)) == MAX_TEXT
 
 
-def test_too_many_servers_are_a_problem():
+def test_too_many_servers_is_an_error():
     answer = [FoundServer(f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}") for n in range(MAX_FOUND + 1)]
-    assert checked(tuple(answer)) == f"it names {MAX_FOUND + 1} servers, and {MAX_FOUND} are possible"
-    assert len(checked((*answer[1:], answer[1]))) == MAX_FOUND, "one that is named twice counts once"
+    assert checked(tuple(answer)) == f"the source lists {MAX_FOUND + 1} servers, but the maximum is {MAX_FOUND}"
+    assert len(checked((*answer[1:], answer[1]))) == MAX_FOUND, "duplicates are counted once"
 
 
 @pytest.mark.parametrize(
     ("weights", "usual", "expected"),
     [((1, 1), 1, (None, None)), ((0, 0), 0, (None, None)), ((1, 3), 1, (1, 3)), ((0, 5), 0, (1, 5)), ((None, 5), 1, (1, 5))],
 )
-def test_weights_that_nobody_chose_are_the_file_s_and_0_is_little(weights, usual, expected):
+def test_default_weights_defer_to_the_configuration_and_weight_0_becomes_1(weights, usual, expected):
     servers = [FoundServer(f"10.0.0.{n}", 80, weight) for n, weight in enumerate(weights)]
     assert tuple(each.weight for each in weighted(servers, usual)) == expected
 
 
-def test_a_token_that_cannot_be_sent_is_not_shown():
+def test_invalid_token_is_not_leaked_in_the_error_text():
     with pytest.raises(h11.LocalProtocolError) as failure:
         h11.Request(method="GET", target="/", headers=[("Host", "x"), ("Authorization", "Bearer se\ncret")])
-    assert reason_of(failure.value) == "it cannot be asked"
+    assert reason_of(failure.value) == "cannot send the request: invalid URL or token"
 
 
-def test_a_refusal_that_is_nested_too_deeply_for_the_parser_is_a_line_of_text():
+def test_deeply_nested_error_body_is_treated_as_text():
     assert _error_message(b"[" * LONGEST_REFUSAL) == "[" * LONGEST_REFUSAL

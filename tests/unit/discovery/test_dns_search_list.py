@@ -1,4 +1,4 @@
-"""Which full name a short one stands for: resolv.conf, and the answers for each name of the search list."""
+"""Expansion of short names with the search list of resolv.conf, and the handling of each candidate's response."""
 
 import asyncio
 import socket
@@ -39,14 +39,14 @@ def file(monkeypatch, tmp_path):
         ("search a", {"LOCALDOMAIN": "b c", "RES_OPTIONS": "ndots:2"}, "w.s", "w.s.b. w.s.c. w.s."),
     ],
 )
-def test_the_order_of_full_names(file, monkeypatch, text, environment, name, order):
+def test_candidate_order(file, monkeypatch, text, environment, name, order):
     file.write_text(text)
     for variable, value in environment.items():
         monkeypatch.setenv(variable, value)
     assert resolv_conf.full_names(name, resolv_conf.system_resolver()) == order.split()
 
 
-def test_a_line_that_is_odd_costs_itself_and_without_name_servers_this_host_is_one(file):
+def test_invalid_lines_are_skipped_and_the_default_name_server_is_localhost(file):
     file.write_bytes(b"# Z\xfcrich\nnameserver ns1.example\nnameserver\nnameserver 192.0.2.53# ours\n")
     assert resolv_conf.system_resolver().nameservers == ["192.0.2.53"]
     file.unlink()
@@ -55,7 +55,7 @@ def test_a_line_that_is_odd_costs_itself_and_without_name_servers_this_host_is_o
 
 @pytest.fixture
 def rounds(monkeypatch):
-    """Return a function that searches for "web" once in each zone; it returns the servers or the error, and the names asked."""
+    """Return a function that resolves "web" once per zone, and returns the servers or errors and the queried names."""
 
     async def search(*zones, hosts=(), **source):
         asked, results = [], []
@@ -85,22 +85,22 @@ def rounds(monkeypatch):
 
 
 @pytest.mark.parametrize("first", [dns.resolver.NXDOMAIN(), NO_RECORDS, FAILS])
-def test_the_first_name_with_servers_counts(rounds, first):
+def test_first_name_with_servers_wins(rounds, first):
     assert rounds({"web.a.": first, "web.b.": ONE, "web.": TWO})[0] == [ONE]
 
 
-def test_a_name_that_fails_is_not_replaced_by_a_later_one_but_one_that_is_gone_is(rounds):
+def test_later_name_replaces_a_deleted_name_but_not_a_failing_one(rounds):
     assert rounds({"web.a.": ONE}, {"web.a.": FAILS, "web.b.": TWO}, {"web.b.": TWO})[0] == [ONE, FAILS, TWO]
 
 
-def test_after_silence_only_the_name_as_written_is_tried(rounds):
+def test_after_a_timeout_only_the_literal_name_is_tried(rounds):
     assert rounds({"web.a.": SILENT}) == ([SILENT], ["web.a.", "web."])
 
 
-def test_the_hosts_file_counts_where_dns_says_that_there_is_no_such_name(rounds):
+def test_hosts_file_is_used_if_dns_has_no_such_name(rounds):
     assert rounds({}, {"web.b.": ONE}, {"web.b.": FAILS}, hosts=TWO)[0] == [TWO, ONE, FAILS]
     assert rounds({"web.b.": NO_RECORDS})[0] == [NO_RECORDS]
 
 
-def test_a_name_server_of_the_file_is_asked_for_the_name_as_written(rounds):
+def test_configured_name_server_gets_the_literal_name(rounds):
     assert rounds({"web": ONE}, server=Endpoint("192.0.2.53", 53)) == ([ONE], ["web"])

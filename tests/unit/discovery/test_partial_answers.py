@@ -1,4 +1,4 @@
-"""Answers that are partial, filtered, or of another protocol, and credentials that expire: as each source gives them."""
+"""Partial, filtered and malformed responses, and expiring credentials, for each discovery source."""
 
 import asyncio
 import contextlib
@@ -20,7 +20,7 @@ ONE, TWO, THREE = (FoundServer(f"10.0.0.{n}", 80) for n in (1, 2, 3))
 
 
 class Server:
-    """What a source asks, and the next answers: a status, headers and the documents of the body; ``...`` has no end."""
+    """A fake HTTP server that records requests. A response is a status, headers and body documents; ``...`` blocks forever."""
 
     def __init__(self, monkeypatch, *answers):
         self.left, self.asked = list(answers), []
@@ -50,7 +50,7 @@ class Server:
 
 @pytest.fixture
 def heard(monkeypatch):
-    """Return a function that returns so many answers of a source, which does not pause."""
+    """Return a function that collects ``count`` results from a source, with all delays removed."""
 
     async def sleep(_, real=asyncio.sleep):
         await real(0)
@@ -83,7 +83,7 @@ def instance(address, **service):
 BOTH = [instance("10.0.0.1"), instance("10.0.0.2")]
 
 
-def test_servers_that_consul_hides_from_a_token_are_not_gone(monkeypatch, heard):
+def test_servers_hidden_by_consul_acls_are_kept(monkeypatch, heard):
     filtered = {"x-consul-results-filtered-by-acls": "true"}
     Server(monkeypatch, (200, {}, BOTH), (200, filtered, []), (200, filtered, [instance("10.0.0.3")]), (200, {}, BOTH[:1]))
     answers = heard(consul, 4, "t", kind=SourceKind.CONSUL, name="web")
@@ -98,33 +98,33 @@ def test_servers_that_consul_hides_from_a_token_are_not_gone(monkeypatch, heard)
 @pytest.mark.parametrize(
     ("headers", "token", "problem"),
     [
-        ({"x-consul-results-filtered-by-acls": "true"}, "t", "access rules"),
-        ({"x-consul-default-acl-policy": "deny"}, "", "shown no token"),
-        ({"x-consul-knownleader": "false"}, "t", "cut off from its leader"),
+        ({"x-consul-results-filtered-by-acls": "true"}, "t", "ACLs hide servers"),
+        ({"x-consul-default-acl-policy": "deny"}, "", "no token was sent"),
+        ({"x-consul-knownleader": "false"}, "t", "agent has no leader"),
     ],
 )
-def test_an_empty_answer_of_consul_may_have_a_reason(monkeypatch, heard, headers, token, problem):
+def test_empty_consul_response_is_explained_by_its_headers(monkeypatch, heard, headers, token, problem):
     Server(monkeypatch, (200, headers, []))
     (answer,) = heard(consul, 1, token, kind=SourceKind.CONSUL, name="web")
     assert problem in getattr(answer, "problem", answer)
 
 
-def test_an_agent_s_own_copy_knows_no_leader_and_is_right(monkeypatch, heard):
+def test_consul_streaming_backend_without_a_leader_is_not_a_problem(monkeypatch, heard):
     Server(monkeypatch, (200, {"x-consul-knownleader": "false", "x-consul-query-backend": "streaming"}, BOTH))
     assert heard(consul, 1, kind=SourceKind.CONSUL, name="web") == [(ONE, TWO)]
 
 
-def test_an_instance_without_a_port_costs_itself(monkeypatch, heard):
+def test_consul_instance_without_a_port_is_skipped(monkeypatch, heard):
     Server(monkeypatch, (200, {}, [*BOTH, instance("10.0.0.3", Port=None, ID="odd"), None]))
     (answer,) = heard(consul, 1, kind=SourceKind.CONSUL, name="web")
     assert answer.servers == (ONE, TWO)
-    assert answer.problem.startswith("instance odd: it has no address and port; instance ?: ")
+    assert answer.problem.startswith("instance odd: missing address or port; instance ?: ")
 
 
-# -- refused credentials -------------------------------------------------------------------------------------------------
+# -- rejected credentials ------------------------------------------------------------------------------------------------
 
 
-def test_a_refusal_says_why_and_does_not_repeat_what_it_was_shown(monkeypatch, heard):
+def test_auth_error_includes_the_message_and_masks_the_token(monkeypatch, heard):
     Server(monkeypatch, (403, {}, {"message": "ACL not found: secret-1"}))
     assert heard(consul, 1, "secret-1", kind=SourceKind.CONSUL, name="web") == ["status 403: ACL not found: ***"]
 
@@ -134,15 +134,15 @@ def test_a_refusal_says_why_and_does_not_repeat_what_it_was_shown(monkeypatch, h
     [(http, 401, ""), (consul, 403, ""), (kubernetes, 403, "long " * 99), (etcd, 400, "etcdserver: user name is empty")],
     ids=["http", "consul", "kubernetes", "etcd"],
 )
-def test_a_refusal_of_no_token_says_how_to_give_one(monkeypatch, heard, module, status, message):
+def test_auth_error_without_a_token_has_a_hint(monkeypatch, heard, module, status, message):
     Server(monkeypatch, (status, {}, {"message": message}))
     (answer,) = heard(module, 1, kind=SourceKind(module.__name__.rpartition(".")[2]), name="web/shop")
-    assert checked(answer).endswith("token file:PATH")
+    assert checked(answer).endswith("configure 'token file:PATH'")
 
 
 @pytest.mark.parametrize("old", ["old", ""])
 @pytest.mark.parametrize(("status", "times"), [(401, 1), (403, 1), (503, 30)])
-def test_a_request_that_was_refused_is_repeated_when_the_token_is_another(monkeypatch, status, times, old):
+def test_rejected_request_is_retried_when_the_token_changes(monkeypatch, status, times, old):
     shown, pauses = [old], []
 
     async def sleep(seconds, real=asyncio.sleep):
@@ -179,28 +179,28 @@ CREATED = {"result": {"created": True}}
 ETCD = {"kind": SourceKind.ETCD, "name": "/web/"}
 
 
-def test_a_key_of_etcd_that_is_no_server_is_named_and_a_lock_is_none(monkeypatch, heard):
+def test_invalid_etcd_key_is_reported_and_a_lock_is_ignored(monkeypatch, heard):
     lock = key("/web/lock/694d77aa9e38260f", lease=str(0x694D77AA9E38260F))
     server = Server(monkeypatch, listed(key("/web/1", "10.0.0.1:80"), key("/web/note", "10.0.0.300"), lock))
-    problem, remark = "key /web/note: line 1: '10.0.0.300' is no server", "locks are no servers, and are passed over: /web/lock"
+    problem, remark = "key /web/note: line 1: invalid server '10.0.0.300'", "ignoring lock keys: /web/lock"
     assert heard(etcd, 1, "abc.9", **ETCD) == [PartialAnswer((ONE,), problem, remark)]
     assert server.asked[0][1] == {"Grpc-Metadata-hasleader": "true", "Authorization": "abc.9"}
 
 
-def test_a_lock_is_no_problem_and_another_empty_key_with_a_lease_is_one(monkeypatch, heard):
+def test_empty_leased_key_is_a_problem_unless_it_is_a_lock(monkeypatch, heard):
     def put(name):
         return {"result": {"events": [{"kv": key(name, lease="255")}]}}
 
     for name, problem, remarks in (
         ("/web/deploy/ff", "", True),
-        ("/web/10.0.0.2:80", "key /web/10.0.0.2:80: it is empty", False),
+        ("/web/10.0.0.2:80", "key /web/10.0.0.2:80: the server list is empty", False),
     ):
         Server(monkeypatch, listed(key("/web/1", "10.0.0.1:80")), (200, {}, put(name)))
         answer = heard(etcd, 2, **ETCD)[-1]
         assert (answer.servers, answer.problem, bool(answer.remark)) == ((ONE,), problem, remarks)
 
 
-def test_an_account_of_etcd_gets_another_token_when_one_has_expired(monkeypatch, heard):
+def test_etcd_logs_in_again_when_the_token_expires(monkeypatch, heard):
     good, expired = listed(key("/web/1", "10.0.0.1:80")), (401, {}, {"message": "etcdserver: invalid auth token"})
     tokens = [(200, {}, {"token": f"t.{n}"}) for n in (1, 2)]
     server = Server(monkeypatch, tokens[0], good, (200, {}, CREATED), expired, tokens[1], good)
@@ -210,19 +210,19 @@ def test_an_account_of_etcd_gets_another_token_when_one_has_expired(monkeypatch,
     assert server.asked[-1][1]["Authorization"] == "t.2"
 
 
-def test_an_account_of_etcd_that_lacks_a_right_does_not_log_in_again_at_once(monkeypatch, heard):
+def test_etcd_permission_error_does_not_trigger_an_immediate_login(monkeypatch, heard):
     Server(monkeypatch, (200, {}, {"token": "t.1"}), listed(key("/web/1", "10.0.0.1:80")), (403, {}, {"message": "denied"}))
     assert heard(etcd, 2, "relevo:hunter2", **ETCD)[-1] == PartialAnswer((ONE,), "status 403: denied")
 
 
-def test_an_account_that_etcd_does_not_know_is_not_tried_without_end(monkeypatch, heard):
+def test_wrong_etcd_password_is_not_retried_in_a_loop(monkeypatch, heard):
     wrong = (400, {}, {"message": "etcdserver: authentication failed, invalid user ID or password"})
     Server(monkeypatch, wrong, wrong)
     (answer,) = heard(etcd, 1, "relevo:hunter2", **ETCD)
     assert answer == "status 400: etcdserver: authentication failed, invalid user ID or password"
 
 
-def test_a_watch_of_etcd_does_not_outlive_its_token(monkeypatch, heard):
+def test_etcd_watch_restarts_before_its_token_expires(monkeypatch, heard):
     monkeypatch.setattr(etcd, "TOKEN_S", 0.01)
     good = listed(key("/web/1", "10.0.0.1:80"))
     server = Server(monkeypatch, *[good, (200, {}, CREATED, ...)] * 2, good)
@@ -230,11 +230,13 @@ def test_a_watch_of_etcd_does_not_outlive_its_token(monkeypatch, heard):
     assert [path.rpartition("/")[2] for path, *_ in server.asked] == ["range", "watch", "range", "watch", "range"]
 
 
-def test_a_watch_that_lost_its_leader_is_a_problem_and_the_servers_stay(monkeypatch, heard):
+def test_etcd_leader_loss_is_a_problem_and_keeps_the_servers(monkeypatch, heard):
     good, lost = listed(key("/web/1", "10.0.0.1:80")), {"error": {"message": "etcdserver: no leader"}}
     Server(monkeypatch, good, (200, {}, CREATED, lost), good, (200, {}, CREATED))
     answers = heard(etcd, 5, **ETCD)
-    assert answers[2:] == [PartialAnswer((ONE,), "etcdserver: no leader")] * 2 + [(ONE,)], "until another watch has begun"
+    assert answers[2:] == [PartialAnswer((ONE,), "etcdserver: no leader")] * 2 + [(ONE,)], (
+        "the problem lasts until a new watch starts"
+    )
 
 
 # -- Kubernetes ----------------------------------------------------------------------------------------------------------
@@ -257,24 +259,24 @@ def test_tcp_and_udp_may_share_a_number(name):
     assert of_kubernetes(HTTPS, HTTP3, name=name, protocol=None) == (FoundServer("10.0.0.1", 8443),)
 
 
-def test_of_several_ports_the_file_s_counts_or_it_is_said():
+def test_several_ports_need_a_configured_port_or_raise_a_problem():
     assert of_kubernetes(HTTPS, METRICS, port=8443) == (FoundServer("10.0.0.1"),)
     assert of_kubernetes(HTTPS, METRICS, name="default/web:metrics") == (FoundServer("10.0.0.1", 9100),)
     answer = of_kubernetes(HTTPS, METRICS)
     assert (answer.servers, "several ports" in answer.problem) == ((FoundServer("10.0.0.1"),), True)
 
 
-def test_a_service_that_kubernetes_does_not_know_is_named():
+def test_unknown_kubernetes_service_is_reported():
     source = Source(kind=SourceKind.KUBERNETES, at="http://192.0.2.1", name="default/wbe:http")
-    assert kubernetes.servers_of({}, source) == PartialAnswer((), "there are no EndpointSlices of a service default/wbe")
+    assert kubernetes.servers_of({}, source) == PartialAnswer((), "no EndpointSlices found for service default/wbe")
 
 
-def test_endpoints_without_the_port_that_is_wanted_are_named():
-    assert of_kubernetes(HTTPS, name="default/web:80") == "some endpoints have no TCP port 80, but TCP 8443 https"
-    assert of_kubernetes(HTTP3) == "some endpoints have no TCP port, but UDP 8443 http3"
+def test_endpoints_without_the_requested_port_are_reported():
+    assert of_kubernetes(HTTPS, name="default/web:80") == "some endpoints have no TCP port 80, only TCP 8443 https"
+    assert of_kubernetes(HTTP3) == "some endpoints have no TCP port, only UDP 8443 http3"
 
 
-def test_a_watch_that_is_not_allowed_is_a_problem_of_a_list_that_is(monkeypatch, heard):
+def test_forbidden_watch_stays_a_problem_although_listing_succeeds(monkeypatch, heard):
     slices = {"metadata": {"resourceVersion": "1"}, "items": []}
     slices["items"] = [{"metadata": {"name": "web-1"}, "ports": [{"port": 80}], "endpoints": [{"addresses": ["10.0.0.1"]}]}]
     Server(monkeypatch, *[(200, {}, slices), (403, {}, {"message": "cannot watch resource"})] * 2)
@@ -285,16 +287,16 @@ def test_a_watch_that_is_not_allowed_is_a_problem_of_a_list_that_is(monkeypatch,
 # -- HTTP ----------------------------------------------------------------------------------------------------------------
 
 
-def test_the_first_of_several_pages_is_not_taken_as_the_whole(monkeypatch, heard):
+def test_paginated_response_is_reported_as_partial(monkeypatch, heard):
     Server(monkeypatch, (200, {"link": '<https://192.0.2.1/?page=2>; rel="next"'}, ["10.0.0.1:80"]))
     (answer,) = heard(http, 1, kind=SourceKind.HTTP)
     assert (answer.servers, "first page" in answer.problem) == ((ONE,), True)
 
 
-# -- names in place of addresses -----------------------------------------------------------------------------------------
+# -- host names instead of addresses ----------------------------------------------------------------------------------------
 
 
-def test_names_have_their_addresses_which_may_change_and_a_dead_name_keeps_them(monkeypatch):
+def test_host_names_are_re_resolved_and_keep_their_addresses_on_failure(monkeypatch):
     monkeypatch.setattr(resolve_hosts, "AGAIN_S", 0)
     known = iter([["10.0.0.1"], ["10.0.0.1", "10.0.0.2"], OSError(-3, "Temporary failure in name resolution"), []])
 
@@ -317,14 +319,14 @@ def test_names_have_their_addresses_which_may_change_and_a_dead_name_keeps_them(
 
     first, second, third = asyncio.run(story())
     assert (first, second) == ((ONE, THREE), (ONE, TWO, THREE))
-    assert third == PartialAnswer((ONE, TWO, THREE), "web.example: Temporary failure in name resolution")
+    assert third == PartialAnswer((ONE, TWO, THREE), "cannot resolve web.example: Temporary failure in name resolution")
 
 
 # -- DNS -----------------------------------------------------------------------------------------------------------------
 
 
 class NameServer:
-    """Answers by ``tcp``, by ``edns`` or by ``plain`` UDP with these addresses; an exception is raised."""
+    """A fake name server with one result per transport: ``tcp``, ``edns`` or ``plain`` UDP. An exception is raised."""
 
     def __init__(self, **ways):
         self.ways, self.asked = ways, []
@@ -345,7 +347,7 @@ class NameServer:
 
 
 def asking(server, monkeypatch, *steps):
-    """Ask at these times, with other ways from then on; return the answers."""
+    """Query at each step's time, after applying its transport changes. Return the results."""
     questions, found = Questions(server.resolver), []
     for at, ways in steps:
         server.ways |= ways
@@ -360,31 +362,31 @@ def asking(server, monkeypatch, *steps):
 GONE = dns.resolver.NoNameservers()
 
 
-def test_an_answer_by_tcp_is_whole_and_one_by_udp_does_not_replace_it_soon(monkeypatch):
+def test_dns_does_not_fall_back_to_udp_soon_after_tcp_worked(monkeypatch):
     server = NameServer(tcp=10, edns=3, plain=3)
     assert asking(server, monkeypatch, (0, {}), (1, {"tcp": GONE}), (KEPT_S, {})) == [10, None, 3]
 
 
-def test_a_server_without_tcp_is_asked_by_udp_and_without_edns_if_it_must_be(monkeypatch):
+def test_dns_falls_back_to_udp_and_then_to_udp_without_edns(monkeypatch):
     server = NameServer(tcp=GONE, edns=GONE, plain=3)
     assert asking(server, monkeypatch, (0, {}), (1, {})) == [3, 3]
     assert server.asked == ["tcp", "edns", "plain", "edns", "plain"], "TCP is not tried each time"
 
 
-def test_servers_that_take_turns_are_joined_and_one_that_leaves_is_gone():
+def test_rotating_responses_are_merged_until_the_rotation_stops():
     rotation = Rotation()
     for answer in ((ONE, TWO), (TWO,), (ONE, TWO), (TWO, THREE), (THREE,)):
-        assert rotation.joined(answer) == answer, "servers are away, return, and are replaced"
+        assert rotation.joined(answer) == answer, "servers disappear, return and are replaced"
     for answer in ((ONE, TWO), (TWO, THREE), (ONE, THREE)):
         last = rotation.joined(answer)
-    assert (last.servers, "joined" in last.problem) == ((ONE, TWO, THREE), True)
+    assert (last.servers, "merged" in last.problem) == ((ONE, TWO, THREE), True)
     assert rotation.joined(()) == ()
     for _ in range(LOOKED_AT):
         last = rotation.joined((ONE,))
     assert last == (ONE,)
 
 
-def test_a_name_that_fails_over_and_back_has_one_site_at_a_time():
+def test_failover_and_failback_are_not_merged():
     rotation = Rotation()
     for answer in ((ONE,), (TWO,), (ONE,), (ONE,), (TWO,)):
         assert rotation.joined(answer) == answer

@@ -1,4 +1,4 @@
-"""Lists of servers, as people and programs write them."""
+"""Parsing of server lists, written by hand or by programs."""
 
 import pytest
 from hypothesis import given
@@ -19,84 +19,84 @@ ONE, TWO = FoundServer("10.0.0.1", 80), FoundServer("2001:db8::1", 8080, 5)
         '{"servers": ["10.0.0.1:80", {"address": "2001:db8::1", "port": "8080", "weight": 5}]}',
     ],
 )
-def test_lists(text):
+def test_text_and_json_formats(text):
     assert read_listing(text.encode()) == (ONE, TWO)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])
-def test_lists_in_the_encodings_of_editors(encoding):
+def test_common_editor_encodings(encoding):
     assert read_listing("# Büro\r\n10.0.0.1:80\r\n[2001:db8::1]:8080 5\r\n".encode(encoding)) == (ONE, TWO)
 
 
-def test_targets_of_prometheus():
+def test_prometheus_file_sd_targets():
     text = '[{"targets": ["10.0.0.1:80"], "labels": {"job": "web"}}, {"targets": ["10.0.0.2"]}]'
     assert read_listing(text.encode()) == (ONE, FoundServer("10.0.0.2"))
 
 
-def test_an_entry_that_is_no_server_costs_that_entry_and_is_named_with_its_place():
+def test_invalid_entry_is_skipped_and_reported_with_its_position():
     text = "10.0.0.1:80\n\n10.0.0.2;80\n"
-    assert read_listing(text.encode()) == PartialAnswer((ONE,), "line 3: '10.0.0.2;80' is no server")
+    assert read_listing(text.encode()) == PartialAnswer((ONE,), "line 3: invalid server '10.0.0.2;80'")
     text = '[{"targets": ["10.0.0.1:80", 5]}, "10.0.0.1:http"]'
-    problem = "entry 1, target 2: 5 is no server; entry 2: '10.0.0.1:http' is no server"
+    problem = "entry 1, target 2: invalid server 5; entry 2: invalid server '10.0.0.1:http'"
     assert read_listing(text.encode()) == PartialAnswer((ONE,), problem)
 
 
-def test_names_may_be_in_place_of_addresses():
+def test_host_names_are_accepted():
     text = '[{"targets": ["web-1.example:80", "web_2"]}]'
     assert read_listing(text.encode()) == (FoundServer("web-1.example", 80), FoundServer("web_2"))
 
 
 @pytest.mark.parametrize("line", ["10.0.0.3 8080", "10.0.0.3 80", "2001:db8::3 443"])
-def test_a_blank_before_what_may_be_a_port_is_named(line):
+def test_weight_that_looks_like_a_port_causes_a_warning(line):
     address, _, number = line.partition(" ")
     answer = read_listing(line.encode())
-    assert answer.servers == (FoundServer(address, 0, int(number)),), "it was a weight in every release"
+    assert answer.servers == (FoundServer(address, 0, int(number)),), "the number has been a weight in every release"
     right = f"[{address}]:{number}" if ":" in address else f"{address}:{number}"
-    assert answer.problem == f"line 1: {number} is taken as the weight of {address}; write {right} if it is a port"
+    assert answer.problem == f"line 1: {number} is used as the weight of {address}; write {right} if it is a port"
 
 
 @pytest.mark.parametrize("line", ["10.0.0.3 100", "10.0.0.3:80 8080", "10.0.0.3:0 8080", "[2001:db8::3]:0 443"])
-def test_what_can_only_be_a_weight_is_one(line):
+def test_unambiguous_weight_causes_no_warning(line):
     (server,) = read_listing(line.encode())
     assert server.weight == int(line.partition(" ")[2])
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_byte_order_mark_is_no_part_of_an_address(encoding):
+def test_byte_order_mark_is_ignored(encoding):
     assert read_listing("10.0.0.1:80\n".encode(encoding)) == (ONE,)
     assert read_listing("10.0.0.1:80  # Büro".encode("latin-1")) == (ONE,)
 
 
-def test_an_empty_list_is_one_and_an_empty_text_is_half_written():
+def test_empty_json_list_is_valid_but_empty_text_is_an_error():
     assert read_listing(b"[]") == ()
-    with pytest.raises(ValueError, match="it is empty"):
+    with pytest.raises(ValueError, match="the server list is empty"):
         read_listing(b" \n")
 
 
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        ("web 1:80", "line 1: 'web' with weight 1:80 is no server"),
-        ("10.0.0.300", "line 1: '10.0.0.300' is no server"),
-        ("10.0.0.1:http", "is no server"),
-        ("10.0.0.1:70000", "is no server"),
-        ("10.0.0.1 many", "'10.0.0.1' with weight many is no server"),
-        ("10.0.0.1 -1", "is no server"),
-        ("[5]", "entry 1: 5 is no server"),
-        ("<html>", "line 1: '<html>' is no server"),
-        ("5\n" * 9, "line 1: '5' is no server; line 2: '5' is no server; line 3: '5' is no server; 6 more are odd"),
-        ('{"servers": 5}', "'servers' is no list"),
+        ("web 1:80", "line 1: invalid server 'web' with weight 1:80"),
+        ("10.0.0.300", "line 1: invalid server '10.0.0.300'"),
+        ("10.0.0.1:http", "invalid server '"),
+        ("10.0.0.1:70000", "invalid server '"),
+        ("10.0.0.1 many", "invalid server '10.0.0.1' with weight many"),
+        ("10.0.0.1 -1", "invalid server '"),
+        ("[5]", "entry 1: invalid server 5"),
+        ("<html>", "line 1: invalid server '<html>'"),
+        ("5\n" * 9, "line 1: invalid server '5'; line 2: invalid server '5'; line 3: invalid server '5'; and 6 more"),
+        ('{"servers": 5}', "'servers' must be a JSON array"),
         ('["10.0.0.1:80",', "Expecting value"),
-        ("[" * 100_000, "lists in lists"),
+        ("[" * 100_000, "JSON is nested too deeply"),
     ],
 )
-def test_what_is_wrong(text, error):
+def test_invalid_list_raises_with_the_cause(text, error):
     with pytest.raises(ValueError, match=error):
         read_listing(text.encode())
 
 
 @given(st.binary(max_size=200) | st.text(alphabet='[]{}":,0123456789.abcdef \n', max_size=200).map(str.encode))
-def test_anything_is_a_list_or_refused(data):
+def test_arbitrary_input_is_parsed_or_raises_value_error(data):
     try:
         read_listing(data)
     except ValueError:

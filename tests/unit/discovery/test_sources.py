@@ -1,4 +1,4 @@
-"""What each source makes of its answers, without a network."""
+"""How each discovery source processes responses, tested without a network."""
 
 import asyncio
 import contextlib
@@ -24,7 +24,7 @@ from relevo.model.discovery import FoundServer, Source, SourceKind
 
 
 class Resolver:
-    """Answers from records, when ``together`` questions are open; types that are ``silent`` get no answer then."""
+    """A fake resolver that responds once ``together`` queries are pending. Record types in ``silent`` then time out."""
 
     def __init__(self, *records, together=1, silent=()):
         self.records = [dns.rrset.from_text(*each) for each in records]
@@ -61,20 +61,20 @@ def resolved(make, name):
     return asyncio.run(story())
 
 
-def test_the_shortest_time_to_live_on_the_way_to_an_address_counts():
+def test_shortest_ttl_in_the_cname_chain_applies():
     alias = ("app.example.", 5, "IN", "CNAME", "blue.example.")
     address = ("blue.example.", 3600, "IN", "A", "10.0.0.1")
     assert resolved(lambda: Resolver(alias, address), "app.example.") == ((FoundServer("10.0.0.1"),), 5.0)
 
 
-def test_the_time_to_live_of_a_service_s_alias_counts_too():
+def test_ttl_of_an_srv_alias_applies():
     alias = ("_http.app.example.", 5, "IN", "CNAME", "_http.blue.example.")
     service = ("_http.blue.example.", 300, "IN", "SRV", "0 0 80 a.example.")
     records = (alias, service, ("a.example.", 300, "IN", "A", "10.0.0.1"))
     assert resolved(lambda: Resolver(*records, together=2), "_http.app.example.") == ((FoundServer("10.0.0.1", 80),), 5.0)
 
 
-def test_all_names_of_a_service_are_asked_for_at_once_in_both_ip_versions():
+def test_srv_targets_are_resolved_concurrently_for_both_ip_versions():
     records = [("_http._tcp.example.", 60, "IN", "SRV", *(f"0 {n} 80 web-{n}.example." for n in (1, 2, 3)))]
     records += [(f"web-{n}.example.", 30, "IN", "A", f"10.0.0.{n}") for n in (1, 2, 3)]
     found, ttl_s = resolved(lambda: Resolver(*records, together=6, silent={dns.rdatatype.AAAA}), "_http._tcp.example.")
@@ -82,7 +82,7 @@ def test_all_names_of_a_service_are_asked_for_at_once_in_both_ip_versions():
     assert ttl_s == 30.0
 
 
-def test_a_question_that_fails_takes_no_servers_away():
+def test_failed_aaaa_query_does_not_remove_servers():
     server = Resolver(("web.example.", 30, "IN", "A", "10.0.0.1"), ("web.example.", 30, "IN", "AAAA", "2001:db8::1"))
     found, _ = resolved(lambda: server, "web.example.")
     assert found == (FoundServer("10.0.0.1"), FoundServer("2001:db8::1"))
@@ -91,7 +91,7 @@ def test_a_question_that_fails_takes_no_servers_away():
         resolved(lambda: server, "web.example.")
 
 
-def test_a_service_is_served_by_the_names_that_have_addresses():
+def test_srv_target_without_addresses_is_skipped():
     records = [("_http._tcp.example.", 60, "IN", "SRV", *(f"0 0 80 web-{n}.example." for n in (1, 2)))]
     records += [("web-1.example.", 30, "IN", "A", "10.0.0.1")]
     assert resolved(lambda: Resolver(*records), "_http._tcp.example.")[0] == (FoundServer("10.0.0.1", 80),)
@@ -99,7 +99,7 @@ def test_a_service_is_served_by_the_names_that_have_addresses():
 
 @pytest.fixture
 def pauses(monkeypatch):
-    """The seconds that sources pause. Nobody waits for them."""
+    """Record the delays of the sources instead of sleeping."""
     found = []
 
     async def sleep(seconds, real=asyncio.sleep):
@@ -112,7 +112,7 @@ def pauses(monkeypatch):
 
 @pytest.fixture
 def watched(monkeypatch):
-    """Return a function that watches a source, and calls ``then`` with each answer until that returns true."""
+    """Return a function that watches a source, and calls ``then`` with each result until that returns true."""
     monkeypatch.setattr(file, "LOOK_S", 0.001)
 
     def watch(module, source, then):
@@ -127,7 +127,7 @@ def watched(monkeypatch):
     return watch
 
 
-def test_a_file_is_read_again_when_its_rights_are_others(watched, tmp_path):
+def test_file_is_reread_when_its_permissions_change(watched, tmp_path):
     path = tmp_path / "servers"
     path.write_text("10.0.0.1\n")
     heard = []
@@ -135,7 +135,7 @@ def test_a_file_is_read_again_when_its_rights_are_others(watched, tmp_path):
     def then(answer):
         heard.append(answer)
         before = path.stat()
-        while len(heard) == 1 and path.stat().st_ctime_ns == before.st_ctime_ns:  # the kernel's clock has steps
+        while len(heard) == 1 and path.stat().st_ctime_ns == before.st_ctime_ns:  # the kernel's timestamps are coarse
             path.chmod(0o644)
         return len(heard) == 2
 
@@ -143,13 +143,13 @@ def test_a_file_is_read_again_when_its_rights_are_others(watched, tmp_path):
     assert heard == [(FoundServer("10.0.0.1"),)] * 2
 
 
-def test_a_pipe_in_place_of_a_list_is_said_to_be_no_file(watched, tmp_path):
+def test_fifo_is_reported_as_not_a_regular_file(watched, tmp_path):
     path = tmp_path / "servers"
     os.mkfifo(path)
     heard = []
     with open(path, "r+b", buffering=0):  # a writer that has written nothing yet
         watched(file, Source(kind=SourceKind.FILE, at=os.fspath(path)), lambda answer: heard.append(answer) or True)
-    assert heard == ["it is no file"]
+    assert heard == ["not a regular file"]
 
 
 def entry(name, server="", **more):
@@ -160,7 +160,7 @@ def entry(name, server="", **more):
     }
 
 
-def test_a_change_in_etcd_costs_one_value_and_changes_that_come_together_one_answer(watched, monkeypatch):
+def test_etcd_change_parses_one_value_and_simultaneous_changes_are_batched(watched, monkeypatch):
     read = []
 
     async def listed(_source, _token):
@@ -187,13 +187,13 @@ def test_a_change_in_etcd_costs_one_value_and_changes_that_come_together_one_ans
     assert read[4:] == [b"10.0.0.5", b"10.0.0.9"]
 
 
-def test_a_server_that_was_deleted_in_etcd_does_not_return_when_the_watch_breaks(watched, pauses, monkeypatch):
+def test_deleted_etcd_server_stays_deleted_when_the_watch_fails(watched, pauses, monkeypatch):
     async def listed(_source, _token):
         return [entry("1", "10.0.0.1"), entry("2", "10.0.0.2")], 7
 
     async def changes(*_, **__):
         yield {"result": {"events": [{"type": "DELETE", "kv": entry("1")}]}}
-        raise OSError(errno.ECONNRESET, "it was cut")
+        raise OSError(errno.ECONNRESET, "connection reset")
 
     monkeypatch.setattr(etcd, "_list", listed)
     monkeypatch.setattr(etcd, "changes", changes)
@@ -204,7 +204,7 @@ def test_a_server_that_was_deleted_in_etcd_does_not_return_when_the_watch_breaks
     assert heard[2].servers == heard[1]
 
 
-def test_the_first_change_comes_at_once_and_those_soon_after_it_together():
+def test_first_change_is_immediate_and_later_ones_are_batched():
     async def found():
         for number in range(4):
             yield number
@@ -217,26 +217,26 @@ def test_the_first_change_comes_at_once_and_those_soon_after_it_together():
     assert asyncio.run(story()) == [[0], [1, 2, 3]]
 
 
-def test_what_ends_a_stream_arrives_after_what_came_before(monkeypatch):
+def test_stream_error_is_raised_after_the_pending_events(monkeypatch):
     monkeypatch.setattr(streams, "TOGETHER_S", 0)
     heard = []
 
     async def ending():
         yield 1
         yield 2
-        raise ValueError("a line without an end")
+        raise ValueError("a line is too long")
 
     async def story():
         async for batch in streams.gathered(ending()):
             heard.append(batch)
 
-    with pytest.raises(ValueError, match="a line without an end"):
+    with pytest.raises(ValueError, match="a line is too long"):
         asyncio.run(story())
     assert heard == [[1, 2]]
 
 
 def answering(monkeypatch, module, *answers):
-    """Have a module get these answers, each a status, headers and lines; return what it asks for."""
+    """Give a module these responses, each a status, headers and lines. Return the list that records its requests."""
     asked, left = [], iter(answers)
 
     @contextlib.asynccontextmanager
@@ -259,7 +259,7 @@ def answering(monkeypatch, module, *answers):
     return asked
 
 
-def test_a_name_is_asked_for_again_when_its_time_to_live_is_over(watched, pauses, monkeypatch):
+def test_name_is_queried_again_when_its_ttl_expires(watched, pauses, monkeypatch):
     async def resolve(*_):
         return (), 60.0
 
@@ -271,7 +271,7 @@ def test_a_name_is_asked_for_again_when_its_time_to_live_is_over(watched, pauses
     assert pauses == [60.0, 7.0]
 
 
-def test_after_a_failure_the_name_servers_may_be_others(watched, pauses, monkeypatch):
+def test_name_servers_are_reloaded_after_a_failure(watched, pauses, monkeypatch):
     asked = []
 
     async def resolve(questions, _):
@@ -285,18 +285,18 @@ def test_after_a_failure_the_name_servers_may_be_others(watched, pauses, monkeyp
     assert asked[0] is not asked[1]
 
 
-def test_consul_is_not_asked_without_a_pause(watched, pauses, monkeypatch):
+def test_consul_requests_are_rate_limited(watched, pauses, monkeypatch):
     instances = [{"Service": {"Address": "10.0.0.1", "Port": 80, "Weights": {"Passing": 1}}}]
     answering(monkeypatch, consul, (200, {"x-consul-index": "7"}, [instances]), *[(200, {}, [instances])] * 2)
     heard = []
     source = Source(kind=SourceKind.CONSUL, at="http://192.0.2.1", name="web")
     watched(consul, source, lambda answer: heard.append(answer) or len(heard) == 3)
     assert heard == [(FoundServer("10.0.0.1", 80),)] * 3
-    assert pauses == [consul.PAUSE_S, USUAL_S], "without an index it does not wait for a change"
+    assert pauses == [consul.PAUSE_S, USUAL_S], "without an index, Consul does not block"
 
 
 @pytest.mark.parametrize(("module", "empty"), [(etcd, []), (kubernetes, {})])
-def test_a_watch_that_ends_at_once_does_not_list_without_a_pause(watched, pauses, monkeypatch, module, empty):
+def test_watch_that_ends_immediately_delays_the_next_list(watched, pauses, monkeypatch, module, empty):
     async def listed(*_):
         return type(empty)(), 7
 
@@ -312,7 +312,7 @@ def test_a_watch_that_ends_at_once_does_not_list_without_a_pause(watched, pauses
     assert pauses == [streams.PAUSE_S]
 
 
-def test_an_endpoint_that_was_replaced_in_kubernetes_does_not_return_when_the_watch_breaks(watched, pauses, monkeypatch):
+def test_replaced_kubernetes_endpoint_stays_replaced_when_the_watch_fails(watched, pauses, monkeypatch):
     def slice_with(address):
         return {"metadata": {"name": "web-1"}, "endpoints": [{"addresses": [address]}]}
 
@@ -321,7 +321,7 @@ def test_an_endpoint_that_was_replaced_in_kubernetes_does_not_return_when_the_wa
 
     async def changes(*_, **__):
         yield {"type": "MODIFIED", "object": slice_with("10.0.0.2")}
-        raise OSError(errno.ECONNRESET, "it was cut")
+        raise OSError(errno.ECONNRESET, "connection reset")
 
     monkeypatch.setattr(kubernetes, "_list", listed)
     monkeypatch.setattr(kubernetes, "changes", changes)
@@ -332,13 +332,13 @@ def test_an_endpoint_that_was_replaced_in_kubernetes_does_not_return_when_the_wa
     assert heard[2].servers == heard[1]
 
 
-def test_a_port_of_kubernetes_is_no_part_of_the_service_s_name(monkeypatch):
+def test_kubernetes_port_is_not_part_of_the_service_name(monkeypatch):
     asked = answering(monkeypatch, kubernetes, (200, {}, [{"items": [], "metadata": {"resourceVersion": "7"}}]))
     asyncio.run(kubernetes._list(Source(kind=SourceKind.KUBERNETES, at="http://192.0.2.1", name="default/web:http"), str))
     assert asked[0][0].endswith("/namespaces/default/endpointslices?labelSelector=kubernetes.io%2Fservice-name%3Dweb")
 
 
-def test_a_file_that_is_being_written_is_not_read(watched, tmp_path, monkeypatch):
+def test_file_is_not_read_while_it_is_being_written(watched, tmp_path, monkeypatch):
     path = tmp_path / "servers"
     path.write_text("10.0.0.1\n")
     texts, heard = iter(["10.0.0.2\n10.0.", "10.0.0.2\n10.0.0.3\n"]), []
@@ -355,7 +355,7 @@ def test_a_file_that_is_being_written_is_not_read(watched, tmp_path, monkeypatch
 
 
 def changes_of(monkeypatch, status, lines):
-    """Return what a watch says until its end."""
+    """Return all documents of a watch."""
     answering(monkeypatch, streams, (status, {}, lines))
 
     async def story():
@@ -365,13 +365,13 @@ def changes_of(monkeypatch, status, lines):
     return asyncio.run(story())
 
 
-def test_a_watch_from_too_long_ago_ends_and_one_that_is_refused_is_a_problem(monkeypatch):
+def test_watch_ends_on_410_and_raises_on_403(monkeypatch):
     assert changes_of(monkeypatch, 200, [{"a": 1}]) == [{}, {"a": 1}]
     assert changes_of(monkeypatch, 410, [{"a": 1}]) == []
     with pytest.raises(ValueError, match="status 403"):
         changes_of(monkeypatch, 403, [{"a": 1}])
 
 
-def test_a_watch_that_says_nothing_ends_after_a_while(monkeypatch):
+def test_idle_watch_ends_after_the_relist_interval(monkeypatch):
     monkeypatch.setattr(streams, "LIST_AGAIN_S", 0.01)
     assert changes_of(monkeypatch, 200, []) == [{}]

@@ -19,7 +19,7 @@ class Backend:
 
 
 class Fleet:
-    """A scheduler and its servers, newest first. ``add`` updates the scheduler, as a plane does."""
+    """A scheduler and its servers, newest first. ``add`` updates the scheduler, as a data plane does."""
 
     def __init__(self, scheduler, *weights, flags=()):
         self.scheduler = SCHEDULERS[scheduler](flags)
@@ -43,7 +43,7 @@ class Fleet:
         self.servers.remove(self[name])
 
     def pick(self, client=0, port=0):
-        """Name of the server picked, ``-`` for none."""
+        """Return the name of the picked server, ``-`` for none."""
         picked = self.scheduler.pick(self.servers, client, port)
         return picked.name if picked else "-"
 
@@ -51,7 +51,7 @@ class Fleet:
         return "".join(self.pick() for _ in range(number))
 
     def connections(self, number, counter="active"):
-        """Open connections that stay open, and name who got them."""
+        """Open connections that stay open, and return the names of their servers."""
         names = ""
         for _ in range(number):
             names += self.pick()

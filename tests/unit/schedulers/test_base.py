@@ -1,4 +1,4 @@
-"""What all schedulers have in common: only a server that can take connections is picked."""
+"""Behaviour common to all schedulers: only an eligible server is picked."""
 
 import pytest
 from hypothesis import given
@@ -12,7 +12,7 @@ from tests.unit.schedulers.fake_servers import Backend, Fleet
 
 @pytest.fixture(autouse=True, scope="module")
 def small_tables():
-    """The smallest table of the kernel: filling it takes no time."""
+    """Use the kernel's smallest Maglev table, which is fast to build."""
     former, MaglevHash.size = MaglevHash.size, 251
     yield
     MaglevHash.size = former
@@ -35,7 +35,7 @@ def test_without_servers_none_is_picked(scheduler):
 
 
 @pytest.mark.parametrize("scheduler", SCHEDULERS)
-def test_with_all_at_weight_0_or_overloaded_none_is_picked(scheduler):
+def test_no_server_is_picked_if_all_have_weight_0_or_are_overloaded(scheduler):
     fleet = Fleet(scheduler, 0, 2, 1)
     fleet["B"].overloaded = fleet["C"].overloaded = True
     assert fleet.picks(5) == "-----"
@@ -63,7 +63,7 @@ STEPS = st.lists(
 
 
 @given(st.sampled_from(sorted(SCHEDULERS)), STEPS)
-def test_whatever_changes_only_an_eligible_server_of_the_list_is_picked(scheduler, steps):
+def test_only_an_eligible_server_is_picked_after_any_changes(scheduler, steps):
     fleet = Fleet(scheduler, flags=("sh-fallback", "mh-fallback"))
     for step, number, weight in steps:
         name = "ABCDEFGH"[number]
@@ -83,7 +83,7 @@ def test_whatever_changes_only_an_eligible_server_of_the_list_is_picked(schedule
 
 
 @pytest.mark.parametrize("scheduler", [name for name, kind in SCHEDULERS.items() if not kind.counts_connections])
-def test_one_that_says_it_counts_no_connections_reads_none(scheduler):
+def test_scheduler_without_counts_connections_does_not_read_the_counters(scheduler):
     fleet = Fleet(scheduler, 1, 2, 3)
     for server in fleet.servers:
         server.active = server.inactive = None

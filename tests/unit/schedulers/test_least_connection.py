@@ -1,4 +1,4 @@
-"""lc and wlc beside sequences that a kernel picked, and beside their definition."""
+"""lc and wlc, compared with sequences recorded from a kernel and with their definition."""
 
 from fractions import Fraction
 
@@ -42,7 +42,7 @@ def test_the_least_loaded_is_picked_and_ties_go_to_the_first_in_the_list(schedul
 
 
 @pytest.mark.parametrize("scheduler", ["lc", "wlc"])
-def test_excluded_servers_are_skipped_however_idle(scheduler):
+def test_ineligible_servers_are_skipped_even_if_idle(scheduler):
     fleet = Fleet(scheduler, 1, 0, 1)
     fleet["A"].active = 1000
     fleet["C"].overloaded = True
@@ -61,7 +61,7 @@ LOADS = st.lists(st.tuples(st.integers(0, 5), st.integers(0, 9), st.integers(0, 
 
 
 @given(LOADS)
-def test_both_agree_with_their_definition(loads):
+def test_lc_and_wlc_match_their_definition(loads):
     for scheduler in ("lc", "wlc"):
         fleet = Fleet(scheduler, *(weight for weight, *_ in loads))
         for server, (_, active, inactive, overloaded) in zip(reversed(fleet.servers), loads, strict=True):

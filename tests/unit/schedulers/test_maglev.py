@@ -1,4 +1,4 @@
-"""The Maglev table beside a kernel's, and how few clients move."""
+"""The Maglev table compared with the kernel's, and the share of clients that move."""
 
 from ipaddress import ip_address
 
@@ -8,15 +8,15 @@ from relevo.schedulers import maglev
 from tests.unit.schedulers.fake_servers import Fleet
 
 NEWEST_FIRST = [(int(ip_address(a)), 80) for a in ("10.2.2.13", "10.2.2.12", "10.2.1.11")]
-"""C, B and A, as a kernel had them."""
+"""C, B and A, in the kernel's order."""
 
 
 @pytest.mark.parametrize(("data", "expected"), [(bytes(4), 0x5C3613531D5A77C2), (bytes((1, 2, 3, 4)), 0xE36AEB2EBAA73C99)])
-def test_the_hash_is_the_kernels(data, expected):
+def test_hash_matches_the_kernel(data, expected):
     assert maglev.siphash13(maglev.KEY_1, maglev.KEY_1, data) == expected
 
 
-def test_the_table_is_the_kernels():
+def test_table_matches_the_kernel():
     table = maglev.fill(NEWEST_FIRST, [3, 2, 1], maglev.KERNEL_SIZE)
     assert [table.count(server) for server in range(3)] == [2047, 1364, 682]
     assert "".join("CBA"[server] for server in table[:12]) == "BAACCCBBBBCC"
@@ -32,7 +32,7 @@ def test_the_table_is_the_kernels():
         ("10.1.0.2", 1900, "C", 1528, "C"),
     ],
 )
-def test_clients_find_the_slots_that_a_kernel_recorded(client, slot, server, slot_with_port, server_with_port):
+def test_client_slots_match_the_kernel(client, slot, server, slot_with_port, server_with_port):
     table = maglev.fill(NEWEST_FIRST, [3, 2, 1], maglev.KERNEL_SIZE)
     number = int(ip_address(client))
     without_port = maglev.hashed(maglev.KEY_1, number) % maglev.KERNEL_SIZE
@@ -63,11 +63,11 @@ def test_a_quiesced_server_keeps_its_slots():
 @pytest.mark.parametrize(
     ("weights", "expected"), [([1, 2, 3], [1, 2, 3]), ([100, 200], [1, 2]), ([1, 64], [1, 32]), ([1, 65535], [1, 63])]
 )
-def test_turns_are_weights_reduced_to_63_at_most(weights, expected):
+def test_slots_per_turn_are_weights_scaled_to_at_most_63(weights, expected):
     assert maglev.turns(weights) == expected
 
 
-def test_with_mh_fallback_and_no_server_left_a_client_is_refused_without_a_search(monkeypatch):
+def test_mh_fallback_without_an_eligible_server_does_not_search(monkeypatch):
     fleet = Fleet("mh", 1, 1, flags=("mh-fallback",))
     fleet.edit("A", 0)
     fleet["B"].overloaded = True

@@ -1,4 +1,4 @@
-"""rr beside sequences that a kernel picked, and where the walk goes on after a change."""
+"""rr, compared with sequences recorded from a kernel, and its position after a change."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from tests.unit.schedulers.fake_servers import Fleet
 
 
-def test_the_last_added_comes_first():
+def test_newest_server_is_picked_first():
     assert Fleet("rr", 1, 1, 1).picks(9) == "CBACBACBA"
 
 
@@ -21,7 +21,7 @@ def test_excluded_servers_are_skipped():
     assert fleet.picks(2) == "CC"
 
 
-def test_a_server_that_cannot_take_connections_for_a_while_finds_its_turn_again():
+def test_temporarily_overloaded_server_rejoins_the_rotation():
     fleet = Fleet("rr", 1, 1, 1)
     assert fleet.pick() == "C"
     fleet["B"].overloaded = True
@@ -44,21 +44,21 @@ def test_when_the_last_pick_is_removed_its_predecessor_takes_its_place():
     assert fleet.picks(4) == "BADB"
 
 
-def test_when_the_first_of_the_list_is_removed_the_walk_begins_at_the_head():
+def test_removing_the_first_server_restarts_at_the_head():
     fleet = Fleet("rr", 1, 1, 1)
     assert fleet.pick() == "C"
     fleet.remove("C")
     assert fleet.picks(3) == "BAB"
 
 
-def test_removing_another_server_does_not_move_the_walk():
+def test_removing_another_server_keeps_the_position():
     fleet = Fleet("rr", 1, 1, 1, 1)
     assert fleet.picks(2) == "DC"
     fleet.remove("D")
     assert fleet.picks(3) == "BAC"
 
 
-def test_an_edit_does_not_move_the_walk():
+def test_weight_change_keeps_the_position():
     fleet = Fleet("rr", 1, 1, 1)
     assert fleet.picks(2) == "CB"
     fleet.edit("C", 9)
@@ -66,6 +66,6 @@ def test_an_edit_does_not_move_the_walk():
 
 
 @given(st.lists(st.integers(0, 3), min_size=1, max_size=8), st.integers(0, 40))
-def test_the_picks_are_the_eligible_servers_over_and_over(weights, number):
+def test_picks_cycle_through_the_eligible_servers(weights, number):
     names = [name for name, weight in zip("ABCDEFGH", weights, strict=False) if weight][::-1]
     assert Fleet("rr", *weights).picks(number) == ("".join(names) * number or "-" * number)[:number]

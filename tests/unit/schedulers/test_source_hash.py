@@ -1,4 +1,4 @@
-"""sh beside the picks of a kernel, and beside a model of how it fills and walks its buckets."""
+"""sh, compared with picks recorded from a kernel and with a model of how it fills and scans its buckets."""
 
 from ipaddress import ip_address
 
@@ -20,7 +20,7 @@ VECTORS = [
 
 
 @pytest.mark.parametrize(("address", "bucket", "server", "port_bucket", "port_server"), VECTORS)
-def test_the_vectors_of_a_real_kernel(address, bucket, server, port_bucket, port_server):
+def test_picks_match_vectors_from_a_real_kernel(address, bucket, server, port_bucket, port_server):
     client = int(ip_address(address))
     assert hash32(client, BITS) == bucket
     assert Fleet("sh", 1, 2, 3).pick(client, 40000) == server
@@ -28,7 +28,7 @@ def test_the_vectors_of_a_real_kernel(address, bucket, server, port_bucket, port
     assert Fleet("sh", 1, 2, 3, flags=("sh-port",)).pick(client, 40000) == port_server
 
 
-def test_the_port_counts_only_with_sh_port():
+def test_port_is_hashed_only_with_sh_port():
     fleet = Fleet("sh", 1, 1, 1)
     assert len({fleet.pick(7, port) for port in range(100)}) == 1
     fleet = Fleet("sh", 1, 1, 1, flags=("sh-port",))
@@ -53,7 +53,7 @@ def test_a_server_of_weight_0_still_fills_a_bucket_and_refuses_its_clients():
     assert 400 < picks.count("-") < 600
 
 
-def test_beyond_256_in_all_the_last_of_the_list_get_no_bucket():
+def test_servers_beyond_a_total_weight_of_256_get_no_bucket():
     fleet = Fleet("sh", 1, 1, 300)
     assert {fleet.pick(client) for client in range(2000)} == {"C"}
 
@@ -65,7 +65,7 @@ def test_an_overloaded_server_refuses_its_clients():
     assert fleet.pick(int(ip_address("192.0.2.2"))) == "B"
 
 
-def test_with_sh_fallback_its_clients_go_elsewhere_and_the_others_stay():
+def test_sh_fallback_moves_only_the_clients_of_the_overloaded_server():
     before, fleet = Fleet("sh", 1, 2, 3), Fleet("sh", 1, 2, 3, flags=("sh-fallback",))
     fleet["C"].overloaded = True
     for client in range(1000):
@@ -79,14 +79,14 @@ def test_with_sh_fallback_and_no_server_left_clients_are_refused():
 
 
 @pytest.mark.parametrize("change", [lambda f: f.add("D", 2), lambda f: f.edit("A", 4), lambda f: f.remove("B")])
-def test_the_table_is_filled_again_on_every_change(change):
+def test_table_is_rebuilt_on_every_change(change):
     fleet = Fleet("sh", 1, 2, 3)
     change(fleet)
     assert [s.name for s in fleet.scheduler._buckets] == model([(s.name, s.weight) for s in fleet.servers])
 
 
 def model(servers):
-    """The fill as the kernel does it: bucket by bucket, staying with a server until its weight is used up."""
+    """Fill the table as the kernel does: bucket by bucket, staying with a server until its weight is used up."""
     buckets, at, used = [], 0, 0
     for _ in range(256):
         name, weight = servers[at]
@@ -98,13 +98,13 @@ def model(servers):
 
 
 def walk(first, fallback):
-    """Buckets looked at, in order."""
+    """Return the buckets that are tried, in order."""
     return [first, *((2 * first + k) % 256 for k in range(256))] if fallback else [first]
 
 
 @pytest.mark.parametrize("fallback", [True, False])
 @pytest.mark.parametrize("weights", [(1, 0, 2, 3), (0, 0, 1, 5, 0, 2), (4, 0, 90, 0, 7), (0, 0)])
-def test_every_bucket_of_an_unavailable_server_goes_where_the_kernel_looks_next(weights, fallback):
+def test_fallback_order_matches_the_kernel(weights, fallback):
     fleet = Fleet("sh", *weights, flags=("sh-fallback",) if fallback else ())
     buckets = model([(s.name, s.weight) for s in fleet.servers])
     for client in range(600):

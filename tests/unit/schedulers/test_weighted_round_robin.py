@@ -1,4 +1,4 @@
-"""wrr beside sequences that a kernel picked, and beside its definition."""
+"""wrr, compared with sequences recorded from a kernel and with its definition."""
 
 from math import gcd
 
@@ -16,7 +16,7 @@ def test_the_golden_sequences_of_a_fresh_service(weights, period):
     assert Fleet("wrr", *weights).picks(3 * len(period)) == period * 3
 
 
-def test_a_service_whose_scheduler_is_exchanged_begins_at_the_highest_weight():
+def test_switching_to_wrr_starts_at_the_highest_weight():
     fleet = Fleet("rr", 1, 2, 3)
     fleet.scheduler = Fleet("wrr").scheduler
     fleet.scheduler.changed(fleet.servers)
@@ -41,7 +41,7 @@ def test_weights_with_a_common_factor_step_by_it():
     assert Fleet("wrr", 20, 40).picks(60) == Fleet("wrr", 1, 2).picks(60)
 
 
-def test_an_edit_that_brings_a_common_factor_rounds_the_threshold():
+def test_edit_that_introduces_a_common_factor_rounds_the_threshold():
     fleet = Fleet("wrr", 3, 4)
     fleet.picks(3)
     fleet.edit("A", 2)
@@ -49,7 +49,7 @@ def test_an_edit_that_brings_a_common_factor_rounds_the_threshold():
     assert (counts.count("A"), counts.count("B")) == (10, 20)
 
 
-def test_excluded_servers_are_passed_over():
+def test_ineligible_servers_are_skipped():
     fleet = Fleet("wrr", 1, 2, 3)
     fleet["C"].overloaded = True
     assert sorted(fleet.picks(6)) == sorted("BBABBA")
@@ -57,7 +57,7 @@ def test_excluded_servers_are_passed_over():
     assert fleet.picks(3) == "AAA"
 
 
-def test_after_all_weights_were_0_it_serves_again():
+def test_scheduling_resumes_after_all_weights_were_0():
     fleet = Fleet("wrr", 2, 1)
     fleet.edit("A", 0)
     fleet.edit("B", 0)
@@ -67,7 +67,7 @@ def test_after_all_weights_were_0_it_serves_again():
 
 
 def cycle(weights):
-    """One period as the definition has it: at each threshold from the greatest weight down, all who reach it."""
+    """Return one period by the definition: at each threshold from the highest weight down, all servers that reach it."""
     servers = [(name, weight) for name, weight in zip("ABCDEFGH", weights, strict=False) if weight][::-1]
     step = gcd(*(weight for _, weight in servers))
     highest = max(weight for _, weight in servers)

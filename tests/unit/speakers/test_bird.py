@@ -1,4 +1,4 @@
-"""BIRD's driver with a BIRD that reads our file, and does what 2.0.12 does with it."""
+"""The BIRD driver, tested against a fake BIRD that processes our file as 2.0.12 does."""
 
 import asyncio
 import re
@@ -17,16 +17,16 @@ SHUTDOWN = " (65535,0)"
 
 
 class FakeBird:
-    """Reads our ``file``, and has its protocols, by name whether each is up. While ``broken``, it reads no configuration.
+    """Reads our ``file`` and tracks whether each protocol is up. While ``broken``, it rejects every configuration.
 
-    ``administrators`` is the rest of the configuration in its file, ``applied`` what it uses of that.
+    ``administrators`` is the administrator's configuration on disk, and ``applied`` is the version in use.
     """
 
     def __init__(self, file):
         self.file = file
         self.broken = False
         self.includes = True
-        self.administrators = self.applied = "former"
+        self.administrators = self.applied = "previous"
         self.unconfirmed = False
         self.former = None
         self.loads = 0
@@ -103,7 +103,7 @@ def play(tmp_path):
 
 
 @pytest.mark.parametrize("dead", [{ONE}, {NETWORK}, {SIXTH}, ALL], ids=["address", "network", "IPv6", "all"])
-def test_a_route_is_withdrawn_alone_and_comes_back_while_the_configuration_of_bird_is_broken(play, dead):
+def test_routes_are_withdrawn_and_restored_while_bird_conf_is_broken(play, dead):
     async def story(speaker, fake):
         await speaker.announce(ALL)
         assert await speaker.routes() == ALL
@@ -120,15 +120,15 @@ def test_a_route_is_withdrawn_alone_and_comes_back_while_the_configuration_of_bi
     play(story)
 
 
-def test_bird_reads_its_configuration_once_for_all_routes_that_there_can_be(play):
+def test_one_configure_covers_all_possible_routes(play):
     async def story(speaker, fake):
         for wanted in ((), {ONE}, ALL, {ONE.marked(), SIXTH}, (), {OTHER}):
             await speaker.announce(wanted)
             assert await speaker.routes() == frozenset(wanted)
             fake.administrators = "unfinished"
-        speaker.expect({ONE})  # others are announced no more
+        speaker.expect({ONE})  # the other routes are no longer expected
         await speaker.announce({ONE})
-        assert (fake.loads, fake.applied) == (1, "former")
+        assert (fake.loads, fake.applied) == (1, "previous")
         later = BgpRoute("192.0.2.3/32")
         await speaker.announce({ONE, later})
         assert await speaker.routes() == {ONE, later}
@@ -137,19 +137,19 @@ def test_bird_reads_its_configuration_once_for_all_routes_that_there_can_be(play
     play(story)
 
 
-def test_a_configuration_on_trial_is_left_to_its_administrator(play):
+def test_unconfirmed_configuration_is_not_replaced(play):
     async def story(speaker, fake):
         await speaker.announce({ONE})
         later = BgpRoute("192.0.2.3/32")
         fake.administrators = "a mistake"
         fake.answer("configure timeout")
         await speaker.announce({ONE, OTHER})
-        with pytest.raises(SpeakerRefusal, match="after 'configure confirm'"):
+        with pytest.raises(SpeakerRefusal, match="pending configuration is confirmed"):
             await speaker.announce({ONE, OTHER, later})
         fake.answer("configure undo")  # as its timer does
-        with pytest.raises(SpeakerRefusal, match="BIRD went back"):
+        with pytest.raises(SpeakerRefusal, match="BIRD was rolled back"):
             await speaker.announce({ONE, later})
-        assert fake.applied == "former"
+        assert fake.applied == "previous"
         assert await speaker.routes() == {ONE}
         fake.administrators = "right"
         fake.answer("configure")
@@ -159,7 +159,7 @@ def test_a_configuration_on_trial_is_left_to_its_administrator(play):
     play(story)
 
 
-def test_routes_come_back_when_somebody_undoes_the_configuration_that_was_read_for_them(play):
+def test_routes_are_restored_after_an_undo_of_our_configure(play):
     async def story(speaker, fake):
         await speaker.announce({ONE})
         fake.answer("configure undo")
@@ -170,7 +170,7 @@ def test_routes_come_back_when_somebody_undoes_the_configuration_that_was_read_f
     play(story)
 
 
-def test_an_error_in_the_configuration_of_bird_does_not_cost_the_way_back(play):
+def test_error_in_bird_conf_does_not_discard_the_undo_configuration(play):
     async def story(speaker, fake):
         fake.answer("configure")
         fake.broken = True
@@ -181,7 +181,7 @@ def test_an_error_in_the_configuration_of_bird_does_not_cost_the_way_back(play):
     play(story)
 
 
-def test_a_configuration_that_does_not_include_the_file_is_read_once_and_not_again(play):
+def test_configuration_without_the_include_is_loaded_only_once(play):
     async def story(speaker, fake):
         fake.includes = False
         for _ in range(3):
@@ -196,7 +196,7 @@ def test_a_configuration_that_does_not_include_the_file_is_read_once_and_not_aga
     play(story)
 
 
-def test_what_somebody_writes_into_our_file_does_not_stay(play):
+def test_manual_edits_of_our_file_are_reverted(play):
     async def story(speaker, fake):
         await speaker.announce({ONE})
         fake.file.write_text(fake.file.read_text().replace("route 192.0.2.2/32 via", "route 192.0.2.9/32 via"))
@@ -210,7 +210,7 @@ def test_what_somebody_writes_into_our_file_does_not_stay(play):
     play(story)
 
 
-def test_another_configuration_is_noticed(play, monkeypatch):
+def test_new_configuration_is_detected(play, monkeypatch):
     monkeypatch.setattr("relevo.speakers.bird.GLANCE_S", 0.001)
 
     async def story(speaker, fake):
@@ -223,7 +223,7 @@ def test_another_configuration_is_noticed(play, monkeypatch):
     play(story)
 
 
-def test_lines_that_are_not_understood_are_noted_also_after_the_worker_has_collected_some(play):
+def test_unparsed_lines_are_recorded_after_the_worker_has_collected_some(play):
     async def story(speaker, fake):
         answer = fake.answer
         for line in ("first oddity", "second oddity"):

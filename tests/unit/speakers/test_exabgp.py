@@ -1,4 +1,4 @@
-"""ExaBGP's driver with an ExaBGP that keeps its routes in memory: whose they are, and what a late answer costs."""
+"""The ExaBGP driver, tested against an in-memory fake: route ownership and late replies."""
 
 import asyncio
 import contextlib
@@ -18,12 +18,12 @@ ADMINISTRATORS = "198.51.100.0/24"
 
 
 class FakeExaBgp:
-    """Its routes by prefix, behind connections such as those of ``relevo exabgp``. It answers while ``answers`` is set."""
+    """Keeps routes by prefix, behind connections like those of ``relevo exabgp``. It replies only while ``answers`` is set."""
 
     def __init__(self, path):
         self.path = path
         self.routes = {ADMINISTRATORS: ""}
-        self.neighbours = {"10.0.0.2": set()}  # and the prefixes that each was not told
+        self.neighbours = {"10.0.0.2": set()}  # with the prefixes that were not sent to each
         self.refuses = ""
         self.answers = asyncio.Event()
         self.answers.set()
@@ -69,7 +69,7 @@ class FakeExaBgp:
 
 @pytest.fixture
 def play(tmp_path):
-    """Run a story with the driver and an ExaBGP that has connected."""
+    """Run a scenario with the driver and a connected fake ExaBGP."""
 
     async def played(story):
         path = str(tmp_path / "s")
@@ -95,7 +95,7 @@ async def until_it_answers(speaker):
         await asyncio.sleep(0.001)
 
 
-def test_routes_of_the_administrator_stay_and_are_not_ours(play):
+def test_administrator_routes_are_kept_and_not_reported_as_ours(play):
     async def story(speaker, fake):
         await speaker.announce({ONE, OTHER})
         assert await speaker.routes() == {ONE, OTHER}
@@ -109,7 +109,7 @@ def test_routes_of_the_administrator_stay_and_are_not_ours(play):
     play(story)
 
 
-def test_a_neighbour_that_comes_later_is_told_what_the_others_were(play):
+def test_new_neighbour_gets_the_existing_routes(play):
     async def story(speaker, fake):
         await speaker.announce({ONE, OTHER})
         fake.neighbours["10.0.0.3"] = {ONE.prefix, OTHER.prefix}
@@ -117,13 +117,13 @@ def test_a_neighbour_that_comes_later_is_told_what_the_others_were(play):
         await speaker.announce({ONE, OTHER})
         assert fake.neighbours["10.0.0.3"] == set()
         assert await speaker.routes() == {ONE, OTHER}
-        fake.neighbours["10.0.0.2"].add(ONE.prefix)  # its administrator changed it
+        fake.neighbours["10.0.0.2"].add(ONE.prefix)  # the administrator changed this neighbour
         assert await speaker.routes() == {OTHER}
 
     play(story)
 
 
-def test_a_neighbour_that_takes_no_such_routes_is_told_once(play):
+def test_route_is_announced_once_to_a_neighbour_without_its_address_family(play):
     async def story(speaker, fake):
         await speaker.announce({ONE})
         fake.neighbours["2001:db8::2"] = {ONE.prefix}
@@ -135,8 +135,8 @@ def test_a_neighbour_that_takes_no_such_routes_is_told_once(play):
     play(story)
 
 
-@pytest.mark.parametrize("showing", [{}, {"10.0.0.3": set()}], ids=["alone", "beside another"])
-def test_a_route_is_withdrawn_although_a_neighbour_does_not_show_it(play, showing):
+@pytest.mark.parametrize("showing", [{}, {"10.0.0.3": set()}], ids=["alone", "with another"])
+def test_route_is_withdrawn_even_if_it_is_not_listed(play, showing):
     async def story(speaker, fake):
         await speaker.announce({ONE, OTHER})
         await speaker.routes()
@@ -147,11 +147,11 @@ def test_a_route_is_withdrawn_although_a_neighbour_does_not_show_it(play, showin
     play(story)
 
 
-def test_who_gets_routes_that_are_not_shown_is_not_known(play):
+def test_unlisted_routes_make_the_export_query_fail(play):
     async def story(speaker, fake):
         await speaker.announce({ONE})
         fake.neighbours["10.0.0.2"].add(ONE.prefix)  # adj-rib-out false
-        with pytest.raises(SpeakerError, match="not known who gets them"):
+        with pytest.raises(SpeakerError, match="cannot determine which neighbours get the routes"):
             await speaker.told(())
         await speaker.announce(())
         assert await speaker.told(()) == ({"10.0.0.2": True}, {})
@@ -159,10 +159,10 @@ def test_who_gets_routes_that_are_not_shown_is_not_known(play):
     play(story)
 
 
-def test_a_route_that_was_refused_is_not_ours_to_withdraw(play):
+def test_rejected_route_is_not_withdrawn(play):
     async def story(speaker, fake):
         fake.refuses = ADMINISTRATORS
-        with pytest.raises(SpeakerError, match="refuses"):
+        with pytest.raises(SpeakerError, match="rejected"):
             await speaker.announce({BgpRoute(ADMINISTRATORS)})
         await speaker.announce(())
         assert ADMINISTRATORS in fake.routes
@@ -170,25 +170,25 @@ def test_a_route_that_was_refused_is_not_ours_to_withdraw(play):
     play(story)
 
 
-def test_a_refused_route_keeps_neither_a_withdrawal_nor_another_route_away(play):
+def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(play):
     async def story(speaker, fake):
         await speaker.announce({THIRD})
         fake.refuses = ONE.prefix
-        with pytest.raises(SpeakerError, match="refuses 'announce route"):
+        with pytest.raises(SpeakerError, match="rejected 'announce route"):
             await speaker.announce({ONE, OTHER})
         assert fake.routes.keys() == {ADMINISTRATORS, OTHER.prefix}
 
     play(story)
 
 
-def test_a_late_answer_is_skipped_and_withdraws_nothing(play, monkeypatch):
+def test_late_reply_is_discarded_and_withdraws_nothing(play, monkeypatch):
     async def story(speaker, fake):
         await speaker.announce({ONE})
         fake.answers.clear()
         with monkeypatch.context() as patched:
             patched.setattr("relevo.speakers.exabgp.LIMIT_S", 0.01)
             for _ in range(2):
-                with pytest.raises(SpeakerError, match="does not answer"):
+                with pytest.raises(SpeakerError, match="did not respond"):
                     await speaker.told({ONE})
         fake.answers.set()
         assert await speaker.routes() == {ONE}
@@ -197,8 +197,8 @@ def test_a_late_answer_is_skipped_and_withdraws_nothing(play, monkeypatch):
     play(story)
 
 
-def test_a_route_that_was_announced_is_ours_though_nobody_waited_for_the_answer(play):
-    """The administrator has the same one: it could not be told from his."""
+def test_route_is_ours_even_if_its_announcement_was_cancelled(play):
+    """The administrator has the same route, so the table cannot show whose it is."""
 
     async def story(speaker, fake):
         answer, route = fake._answer, BgpRoute(ADMINISTRATORS)
@@ -216,14 +216,14 @@ def test_a_route_that_was_announced_is_ours_though_nobody_waited_for_the_answer(
     play(story)
 
 
-def test_who_asks_after_somebody_gave_up_gets_his_own_answer(play):
+def test_request_after_a_cancelled_one_gets_its_own_reply(play):
     async def story(speaker, fake):
         await speaker.announce({ONE})
         fake.answers.clear()
         fake.asked.clear()
         former = asyncio.create_task(speaker.told({ONE}))
         await fake.asked.wait()
-        former.cancel()  # as the worker does at its end
+        former.cancel()  # as the worker does when it stops
         fake.answers.set()
         assert await speaker.routes() == {ONE}
 
@@ -231,14 +231,14 @@ def test_who_asks_after_somebody_gave_up_gets_his_own_answer(play):
 
 
 @pytest.mark.parametrize("unread", [0, 8 << 20])
-def test_a_connection_that_comes_while_a_question_is_open_is_used_from_then_on(play, unread):
+def test_new_connection_replaces_one_with_a_pending_request(play, unread):
     async def story(speaker, fake):
         fake.answers.clear()
         question = asyncio.create_task(speaker.routes())
         await fake.asked.wait()
         speaker._relay.writer.write(b"\n" * unread)
         await fake.connect()
-        with pytest.raises(SpeakerError, match="closed the connection"):
+        with pytest.raises(SpeakerError, match="connection closed"):
             await question
         fake.answers.set()
         await speaker.announce({ONE})
@@ -248,7 +248,7 @@ def test_a_connection_that_comes_while_a_question_is_open_is_used_from_then_on(p
 
 
 def connected_as(user):
-    """Return a connection to the socket in the working folder: the kernel notes the user who connects."""
+    """Connect to the socket in the working directory as ``user``. The kernel records the connecting user."""
     sock = socket.socket(socket.AF_UNIX)
     os.seteuid(pwd.getpwnam(user).pw_uid)
     try:
@@ -259,7 +259,7 @@ def connected_as(user):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="not root")
-def test_nobody_is_taken_for_exabgp_only_while_no_other_account_is_connected(play, tmp_path, monkeypatch):
+def test_shared_account_is_accepted_only_while_no_other_account_is_connected(play, tmp_path, monkeypatch):
     tmp_path.chmod(0o711)
     monkeypatch.chdir(tmp_path)
 
@@ -272,7 +272,7 @@ def test_nobody_is_taken_for_exabgp_only_while_no_other_account_is_connected(pla
         writer.close()
         assert await speaker.routes() == {ONE}
 
-        fake.writer.close()  # ExaBGP ends, and is started again with its default account
+        fake.writer.close()  # ExaBGP exits, and is restarted with its default account
         while not speaker._relay.reader.at_eof():
             await asyncio.sleep(0.001)
         await fake.connect(connected_as("nobody"))

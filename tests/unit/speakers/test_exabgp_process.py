@@ -1,4 +1,4 @@
-"""``relevo exabgp`` between pipes and a socket: lines pass, and a daemon that is gone leaves no route behind."""
+"""``relevo exabgp`` forwards lines between pipes and a socket, and withdraws the routes of a daemon that has exited."""
 
 import os
 import select
@@ -17,13 +17,13 @@ LIMIT_S = 20
 def line_of(descriptor):
     text = b""
     while not text.endswith(b"\n"):
-        assert select.select([descriptor], [], [], LIMIT_S)[0], "no line came"
+        assert select.select([descriptor], [], [], LIMIT_S)[0], "timed out waiting for a line"
         text += os.read(descriptor, 1)
     return text.decode().strip()
 
 
 class Rig:
-    """``relevo exabgp`` between a test that plays ExaBGP and one that plays the daemon."""
+    """Runs ``relevo exabgp``. The test plays both ExaBGP and the daemon."""
 
     def __init__(self, folder):
         path = str(folder / "s")
@@ -40,7 +40,7 @@ class Rig:
         self.process.stdin.write(f"{text}\n".encode())
 
     def end(self):
-        self.process.stdin.close()  # the end of ExaBGP
+        self.process.stdin.close()  # ExaBGP exits
         assert self.process.wait(LIMIT_S) == 0
         self.process.stdout.close()
 
@@ -53,7 +53,7 @@ def rig(tmp_path):
         made.end()
 
 
-def test_lines_pass_and_the_end_of_the_daemon_withdraws_what_it_announced(rig):
+def test_lines_are_forwarded_and_routes_are_withdrawn_when_the_daemon_exits(rig):
     for prefix in ("192.0.2.1/32", "192.0.2.2/32"):
         rig.daemon.sendall(f"announce route {prefix} next-hop self\n".encode())
         rig.hears(f"announce route {prefix} next-hop self")
@@ -66,15 +66,15 @@ def test_lines_pass_and_the_end_of_the_daemon_withdraws_what_it_announced(rig):
     rig.daemon.close()
     rig.hears("withdraw route 192.0.2.1/32 next-hop self")
     rig.answers()
-    again, _ = rig.listener.accept()  # it comes back to a daemon that is started again
+    again, _ = rig.listener.accept()  # the relay reconnects to a restarted daemon
     again.close()
 
 
-def test_a_late_answer_reaches_nobody_who_has_not_asked(rig):
+def test_late_reply_is_not_delivered_to_a_new_connection(rig):
     rig.daemon.sendall(b"show adj-rib out extensive\n")
     rig.hears("show adj-rib out extensive")
-    rig.daemon.close()  # who waited in vain connects again
-    assert not select.select([rig.listener], [], [], 1.5)[0], "it waits for ExaBGP"
+    rig.daemon.close()  # the daemon gives up waiting, and the relay has to reconnect
+    assert not select.select([rig.listener], [], [], 1.5)[0], "the relay waits for ExaBGP's reply"
     rig.answers("neighbor 10.0.0.1 something late")
     rig.answers()
     again, _ = rig.listener.accept()
@@ -86,7 +86,7 @@ def test_a_late_answer_reaches_nobody_who_has_not_asked(rig):
         rig.answers()
 
 
-def test_it_pauses_between_attempts_to_reach_a_daemon_that_has_never_run(tmp_path, monkeypatch):
+def test_connection_attempts_are_delayed_if_the_daemon_never_ran(tmp_path, monkeypatch):
     pauses_s = []
 
     def wait(_readers, _writers, _others, limit_s):

@@ -1,4 +1,4 @@
-"""FRR's driver with daemons that keep their configuration in memory."""
+"""The FRR driver, tested against fake daemons that keep their configuration in memory."""
 
 import asyncio
 import contextlib
@@ -13,12 +13,12 @@ ONE, OTHER, THIRD = BgpRoute("192.0.2.1/32"), BgpRoute("192.0.2.2/32"), BgpRoute
 
 
 class FakeDaemon:
-    """A daemon of FRR: what it is told is its running configuration, but for lines with what it ``refuses``."""
+    """A fake FRR daemon. Commands become its running configuration, except those that contain ``refuses``."""
 
     def __init__(self):
         self.lines = []
         self.refuses = ""
-        self.routes = {ONE.prefix}  # of BGP
+        self.routes = {ONE.prefix}  # the BGP table
 
     async def serve(self, reader, writer):
         with contextlib.suppress(asyncio.IncompleteReadError):
@@ -61,30 +61,30 @@ def play(tmp_path):
     return lambda story: asyncio.run(played(story))
 
 
-def test_a_refused_route_keeps_neither_a_withdrawal_nor_another_route_away(play):
+def test_rejected_route_blocks_neither_withdrawals_nor_other_routes(play):
     async def story(speaker, _, staticd):
         await speaker.announce({ONE})
         assert await speaker.routes() == {ONE}
         staticd.refuses = "ip route 192.0.2.2/32"  # the administrator has a blackhole there
-        with pytest.raises(SpeakerError, match="FRR refuses 'ip route"):
+        with pytest.raises(SpeakerError, match="FRR rejected 'ip route"):
             await speaker.announce({OTHER, THIRD})
         assert await speaker.routes() == {THIRD}
 
     play(story)
 
 
-def test_a_refused_entry_of_the_route_map_keeps_no_withdrawal_away(play):
+def test_rejected_route_map_entry_does_not_block_withdrawals(play):
     async def story(speaker, bgpd, _):
         await speaker.announce({ONE, OTHER})
         bgpd.refuses = "set metric"
-        with pytest.raises(SpeakerError, match="FRR refuses 'set metric 20'"):
+        with pytest.raises(SpeakerError, match="FRR rejected 'set metric 20'"):
             await speaker.announce({OTHER, THIRD})
         assert await speaker.routes() == {OTHER}
 
     play(story)
 
 
-def test_the_number_of_a_doubled_entry_is_not_taken_for_free(play):
+def test_number_of_a_duplicate_entry_is_not_reused(play):
     async def story(speaker, bgpd, _):
         bgpd.lines += ["route-map relevo permit 1", "route-map relevo permit 2"]
         await speaker.announce({THIRD})
@@ -93,7 +93,7 @@ def test_the_number_of_a_doubled_entry_is_not_taken_for_free(play):
     play(story)
 
 
-def test_since_frr_9_static_routes_are_told_to_mgmtd(play, tmp_path):
+def test_static_routes_are_sent_to_mgmtd_since_frr_9(play, tmp_path):
     async def story(speaker, _, staticd):
         mgmtd = FakeDaemon()
         async with await asyncio.start_unix_server(mgmtd.serve, tmp_path / "mgmtd.vty"):
@@ -106,7 +106,7 @@ def test_since_frr_9_static_routes_are_told_to_mgmtd(play, tmp_path):
 
 
 @pytest.mark.parametrize("what", ["entry", "route"])
-def test_who_begins_to_remove_our_routes_is_noticed(play, monkeypatch, what):
+def test_removal_of_our_routes_is_detected(play, monkeypatch, what):
     monkeypatch.setattr("relevo.speakers.frr.GLANCE_S", 0.001)
 
     async def story(speaker, bgpd, _):
@@ -123,7 +123,7 @@ def test_who_begins_to_remove_our_routes_is_noticed(play, monkeypatch, what):
     play(story)
 
 
-def test_what_we_change_ourselves_is_no_news(play, monkeypatch):
+def test_own_changes_are_not_reported_as_external(play, monkeypatch):
     monkeypatch.setattr("relevo.speakers.frr.GLANCE_S", 0.001)
 
     async def story(speaker, bgpd, _):
@@ -137,7 +137,7 @@ def test_what_we_change_ourselves_is_no_news(play, monkeypatch):
 
 
 @pytest.mark.parametrize(("protocol", "refused"), [("connected", True), ("static", False)])
-def test_a_prefix_that_is_an_address_of_the_node_is_said_not_to_be_announced(play, tmp_path, protocol, refused):
+def test_prefix_on_a_local_interface_is_reported_as_not_announced(play, tmp_path, protocol, refused):
     async def zebra(reader, writer):
         with contextlib.suppress(asyncio.IncompleteReadError):
             while command := (await reader.readuntil(b"\0"))[:-1].decode():
@@ -147,7 +147,7 @@ def test_a_prefix_that_is_an_address_of_the_node_is_said_not_to_be_announced(pla
 
     async def story(speaker, *_):
         async with await asyncio.start_unix_server(zebra, tmp_path / "zebra.vty"):
-            with pytest.raises(SpeakerRefusal, match="announces no route to") if refused else contextlib.nullcontext():
+            with pytest.raises(SpeakerRefusal, match="FRR does not announce") if refused else contextlib.nullcontext():
                 await speaker.announce({ONE})
             assert await speaker.routes() == {ONE}
 

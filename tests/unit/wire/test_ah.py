@@ -1,4 +1,4 @@
-"""The authentication header of VRRP version 2, beside scapy and beside the bytes of keepalived."""
+"""The AH header of VRRP version 2, compared with scapy and with bytes from keepalived."""
 
 import hashlib
 import hmac
@@ -37,7 +37,7 @@ def test_scapy_reads_the_packet():
     assert header.spi == int.from_bytes(bytes([192, 168, 6, 2]), "big")
 
 
-def test_the_digest_is_hmac_md5_over_what_routers_do_not_change():
+def test_digest_is_hmac_md5_over_the_immutable_fields():
     packet = bytearray(wrapped())
     given_digest = bytes(packet[32:44])
     packet[1] = packet[10] = packet[11] = 0
@@ -46,7 +46,7 @@ def test_the_digest_is_hmac_md5_over_what_routers_do_not_change():
 
 
 @given(st.integers(1, MAX_SEQUENCE), st.integers(1, 255), st.sampled_from((GROUP, PEER)))
-def test_what_is_wrapped_is_verified(sequence, ttl, destination):
+def test_wrapped_advert_verifies(sequence, ttl, destination):
     packet = wrapped(destination, ttl, sequence)
     advert, envelope = unwrap(packet)
     assert advert == ADVERT
@@ -55,14 +55,14 @@ def test_what_is_wrapped_is_verified(sequence, ttl, destination):
     assert verify(advert, envelope, b"another\0") is AdvertRefusal.AUTHENTICATION
 
 
-def test_routers_may_lower_the_ttl_of_unicast_adverts_and_of_no_others():
+def test_ttl_may_change_only_for_unicast_adverts():
     for destination, expected in ((PEER, 7), (GROUP, AdvertRefusal.AUTHENTICATION)):
         packet = bytearray(wrapped(destination))
         packet[8] = 60
         assert read(bytes(packet)) == expected
 
 
-def test_every_flipped_bit_is_refused_but_those_that_routers_change():
+def test_every_flipped_bit_is_rejected_except_in_mutable_fields():
     good = wrapped()
     changeable = {1, 6, 7, 10, 11}
     for bit in range(8 * len(good)):
@@ -71,16 +71,16 @@ def test_every_flipped_bit_is_refused_but_those_that_routers_change():
         assert (read(bytes(bad)) == 7) is (bit // 8 in changeable), bit
 
 
-def test_every_truncation_is_refused():
+def test_every_truncation_is_rejected():
     good = wrapped()
     assert all(read(good[:length]) in (None, AdvertRefusal.AUTHENTICATION) for length in range(len(good)))
 
 
-def test_an_advert_without_the_header_is_refused():
+def test_advert_without_the_header_is_rejected():
     assert verify(ADVERT, Envelope(SOURCE, GROUP, 255), KEY) is AdvertRefusal.AUTHENTICATION_TYPE
 
 
-def test_the_sender_must_be_the_one_that_the_index_names():
+def test_spi_must_match_the_source_address():
     packet = bytearray(wrapped())
     packet[24:28] = bytes([192, 168, 6, 9])
     packet[32:44] = bytes(12)
@@ -91,7 +91,7 @@ def test_the_sender_must_be_the_one_that_the_index_names():
 
 
 @pytest.mark.parametrize("data", [b"", b"\x45", bytes(19), bytes(64), b"\x45" + bytes(60)])
-def test_what_is_no_packet_is_none(data):
+def test_malformed_packet_unwraps_to_none(data):
     assert unwrap(data) is None
 
 

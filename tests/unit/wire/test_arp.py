@@ -1,4 +1,4 @@
-"""Gratuitous ARP as scapy reads it, and what others say of themselves."""
+"""Gratuitous ARP frames checked with scapy, and decoding of other hosts' ARP messages."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,7 +10,7 @@ MAC = bytes.fromhex("02005e000133")
 ADDRESSES = st.ip_addresses(v=4).map(str)
 
 
-def test_a_probe_asks_from_no_address_and_is_no_claim():
+def test_probe_has_no_source_address_and_is_not_a_claim():
     frame = Ether(probe(MAC, "192.0.2.9"))
     assert (frame.dst, frame[ARP].op, frame[ARP].psrc, frame[ARP].pdst) == ("ff:ff:ff:ff:ff:ff", 1, "0.0.0.0", "192.0.2.9")
     assert read_claim(bytes(frame[ARP])) is None
@@ -31,18 +31,18 @@ def test_scapy_reads_a_broadcast_request_for_the_sender_itself(mac, address):
     assert frame.src == frame[ARP].hwsrc == mac.hex(":")
 
 
-def test_a_frame_has_the_least_length_of_ethernet():
+def test_frame_is_padded_to_the_ethernet_minimum():
     assert len(gratuitous_arp(MAC, "10.0.0.1")) == 60
 
 
 @given(st.binary(min_size=6, max_size=6), ADDRESSES, ADDRESSES, st.integers(1, 2))
-def test_a_sender_says_whose_an_address_is(mac, address, target, operation):
+def test_sender_fields_are_decoded_as_a_claim(mac, address, target, operation):
     body = bytes(ARP(op=operation, hwsrc=mac.hex(":"), psrc=address, pdst=target))
     claim = Claim(mac, address, gratuitous=address == target, asks=operation == 1 and address != target)
     assert read_claim(body) == (None if address == "0.0.0.0" else claim)
 
 
-def test_what_is_no_arp_of_ethernet_and_ipv4_says_nothing():
+def test_truncated_or_non_ethernet_ipv4_arp_is_ignored():
     body = gratuitous_arp(MAC, "10.0.0.1")[14:]
     assert read_claim(body) == Claim(MAC, "10.0.0.1", gratuitous=True)
     assert [read_claim(body[:length]) for length in range(28)] == [None] * 28

@@ -1,4 +1,4 @@
-"""The signatures of adverts, beside the bytes of keepalived 2.4.3."""
+"""Advert signatures, compared with bytes from keepalived 2.4.3."""
 
 import pytest
 
@@ -27,7 +27,7 @@ RECORDED = [
 
 
 @pytest.mark.parametrize(("recorded", "envelope", "advert"), RECORDED)
-def test_what_keepalived_signs_is_genuine_and_what_is_signed_here_is_the_same(recorded, envelope, advert):
+def test_signatures_match_keepalived(recorded, envelope, advert):
     packet = bytes.fromhex(recorded)
     encoded, trailer = split(packet, envelope, LENGTH)
     assert decode_advert(encoded, envelope, trailer=trailer) == advert
@@ -39,7 +39,7 @@ def test_what_keepalived_signs_is_genuine_and_what_is_signed_here_is_the_same(re
 
 
 @pytest.mark.parametrize(("recorded", "envelope", "advert"), RECORDED)
-def test_every_flipped_bit_is_noticed_but_in_the_checksum(recorded, envelope, advert):
+def test_every_flipped_bit_is_detected_except_in_the_checksum(recorded, envelope, advert):
     packet = bytes.fromhex(recorded)
     for bit in range(8 * len(packet)):
         changed = bytearray(packet)
@@ -50,7 +50,7 @@ def test_every_flipped_bit_is_noticed_but_in_the_checksum(recorded, envelope, ad
         assert genuine is (bit // 8 in (6, 7)), bit
 
 
-def test_a_signature_is_of_use_to_no_other_sender():
+def test_signature_is_bound_to_the_sender():
     packet, envelope, _ = RECORDED[0]
     encoded, trailer = split(bytes.fromhex(packet), envelope, LENGTH)
     assert not is_genuine(decode(trailer), encoded, "192.168.6.3", KEY)

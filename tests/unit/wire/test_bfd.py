@@ -1,4 +1,4 @@
-"""BFD packets: compared with scapy's, and what is refused (RFC 5880 §4.1, §6.8.6)."""
+"""BFD packets: comparison with scapy, and validation (RFC 5880 §4.1, §6.8.6)."""
 
 import pytest
 from msgspec.structs import replace
@@ -14,7 +14,7 @@ def changed(place, value):
     return bytes(data)
 
 
-def test_scapy_reads_what_is_encoded():
+def test_scapy_decodes_an_encoded_packet():
     bfd = pytest.importorskip("scapy.contrib.bfd")
     read = bfd.BFD(encode(PACKET))
     assert (read.version, read.diag, read.sta, read.detect_mult, read.len) == (1, 1, 3, 5, 24)
@@ -24,7 +24,7 @@ def test_scapy_reads_what_is_encoded():
 
 
 @pytest.mark.parametrize("final", [True, False])
-def test_a_packet_is_read_as_it_was_written(final):
+def test_packet_round_trip(final):
     packet = replace(PACKET, poll=not final, final=final)
     assert decode(encode(packet)) == packet
 
@@ -44,5 +44,5 @@ def test_a_packet_is_read_as_it_was_written(final):
         (encode(replace(PACKET, yours=0)), BfdRefusal.DISCRIMINATOR),
     ],
 )
-def test_what_is_no_packet_is_refused_with_the_reason(data, refusal):
+def test_invalid_packet_is_rejected_with_the_reason(data, refusal):
     assert decode(data) is refusal

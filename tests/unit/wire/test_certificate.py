@@ -1,4 +1,4 @@
-"""Names and dates of certificates, whoever made them; what is no certificate is refused."""
+"""Reading names and dates from certificates of any issuer, and rejecting malformed input."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FIRST, UTC_TIMES_END = datetime(1950, 1, 1, tzinfo=UTC), datetime(2050, 1, 1, tz
 
 
 def der(tag: int, *parts: bytes) -> bytes:
-    """Return an element, with its length in as few bytes as DER wants."""
+    """Return a DER element, with the shortest length encoding."""
     content = b"".join(parts)
     size = len(content)
     if size < 0x80:
@@ -29,7 +29,7 @@ def der(tag: int, *parts: bytes) -> bytes:
 
 
 def time_of(at: datetime) -> bytes:
-    """Return a time as certificates have it (RFC 5280 §4.1.2.5): with two digits for the year until 2049."""
+    """Encode a time as in certificates (RFC 5280 §4.1.2.5): with a two-digit year until 2049."""
     if FIRST <= at < UTC_TIMES_END:
         return der(0x17, at.strftime("%y%m%d%H%M%SZ").encode())
     return der(0x18, f"{at.year:04}{at:%m%d%H%M%SZ}".encode())
@@ -71,24 +71,24 @@ def test_dates_and_the_first_host_name_are_read(
 DATES = (der(0x17, b"260101000000Z"), der(0x17, b"260401000000Z"))
 NAMED = {
     "only a subject": ("shop.example.com", (), "shop.example.com"),
-    "names of hosts come first": ("My shop", ((0x87, b"\x7f\0\0\1"), (0x82, b"shop.example.com")), "shop.example.com"),
-    "a program has a URI": (None, ((0x86, b"spiffe://example.com/shop"),), "spiffe://example.com/shop"),
-    "an address is no name": (None, ((0x87, b"\x7f\0\0\1"),), NAMELESS),
-    "an empty name is none": ("shop", ((0x82, b" "),), "shop"),
+    "host names come first": ("My shop", ((0x87, b"\x7f\0\0\1"), (0x82, b"shop.example.com")), "shop.example.com"),
+    "URI of a workload": (None, ((0x86, b"spiffe://example.com/shop"),), "spiffe://example.com/shop"),
+    "IP address is not used": (None, ((0x87, b"\x7f\0\0\1"),), NAMELESS),
+    "empty name is skipped": ("shop", ((0x82, b" "),), "shop"),
     "two bytes for each character": ("\0s\0h\0o\0p", (), "shop"),
-    "it would steer a terminal": ("\x1b[2J\nshop\u202e", (), "\\x1b[2J shop\\u202e"),
-    "it is endless": ("x" * 5000, (), "x" * MAX_NAME),
+    "control characters are escaped": ("\x1b[2J\nshop\u202e", (), "\\x1b[2J shop\\u202e"),
+    "long name is truncated": ("x" * 5000, (), "x" * MAX_NAME),
 }
 
 
 @pytest.mark.parametrize("what", NAMED)
-def test_a_certificate_has_the_name_that_an_administrator_knows_it_by(what: str) -> None:
+def test_display_name_selection(what: str) -> None:
     common, others, expected = NAMED[what]
     assert decode(certificate(DATES, common, others)).name == expected
 
 
 @given(st.binary(max_size=200), st.integers(0, 300), st.integers(0, 300))
-def test_what_is_no_certificate_is_refused_and_nothing_else_happens(noise: bytes, start: int, end: int) -> None:
+def test_corrupt_input_is_decoded_or_raises_value_error(noise: bytes, start: int, end: int) -> None:
     whole = certificate(DATES, "shop", ((0x82, b"shop.example.com"),))
     for data in (noise, whole[:start], whole[:start] + noise + whole[end:]):
         try:
@@ -97,7 +97,7 @@ def test_what_is_no_certificate_is_refused_and_nothing_else_happens(noise: bytes
             pass
 
 
-def test_a_certificate_that_is_cut_off_is_refused() -> None:
+def test_truncated_certificate_is_rejected() -> None:
     whole = certificate(DATES, "shop")
     for size in range(len(whole)):
         with pytest.raises(ValueError):
@@ -118,13 +118,13 @@ def test_a_certificate_that_is_cut_off_is_refused() -> None:
         (0x16, b"260228000000Z"),
     ],
 )
-def test_a_time_that_no_certificate_may_have_is_refused(tag: int, time: bytes) -> None:
+def test_invalid_time_is_rejected(tag: int, time: bytes) -> None:
     with pytest.raises(ValueError):
         decode(certificate((DATES[0], der(tag, time))))
 
 
-@pytest.mark.skipif(not SYSTEM.exists(), reason="this system has no file with authorities")
-def test_openssl_reads_the_same_dates_in_every_authority_of_this_system(tmp_path: Path) -> None:
+@pytest.mark.skipif(not SYSTEM.exists(), reason="this system has no CA bundle")
+def test_dates_match_openssl_for_every_system_ca(tmp_path: Path) -> None:
     content = SYSTEM.read_bytes()
     certificates = decode_file(content)
     assert len(certificates) == content.count(b"BEGIN CERTIFICATE") > 20
@@ -135,7 +135,7 @@ def test_openssl_reads_the_same_dates_in_every_authority_of_this_system(tmp_path
         assert (certificates[number].begins_at, certificates[number].ends_at) == dates
 
 
-def test_a_file_may_have_other_things_and_broken_certificates() -> None:
+def test_pem_file_may_contain_other_objects_and_broken_certificates() -> None:
     def pem(label: str, data: bytes) -> bytes:
         return f"-----BEGIN {label}-----\n".encode() + encodebytes(data) + f"-----END {label}-----\n".encode()
 

@@ -1,4 +1,4 @@
-"""The Internet checksum of known data, and what it notices."""
+"""The Internet checksum of known data, and its self-verification property."""
 
 import struct
 

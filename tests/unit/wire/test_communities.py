@@ -1,4 +1,4 @@
-"""Well-known communities, which FRR 8.4.4 and ExaBGP 4.2.21 show by name whichever way they were written."""
+"""Well-known communities, which FRR 8.4.4 and ExaBGP 4.2.21 always display by name."""
 
 import pytest
 
@@ -21,14 +21,14 @@ BY_FRR = [
 
 
 @pytest.mark.parametrize(("name", "number"), [*BY_BOTH, *BY_FRR])
-def test_frr_says_a_well_known_community_by_name(name, number):
+def test_frr_well_known_community_names_are_parsed(name, number):
     entries = frr.entries_in(f"route-map relevo permit 1\n match tag 4210001\n set community 64500:80 {name}\nexit\n")
     assert entries == {1: (((64500, 80), (65535, number)), None, ())}
 
 
 @pytest.mark.parametrize(("name", "number"), [*BY_BOTH, ("no-export-subconfed", 65283)])
 @pytest.mark.parametrize("shown", ["community {}", "community [ 64500:80 {} ]"], ids=["alone", "with another"])
-def test_exabgp_says_a_well_known_community_by_name(name, number, shown):
+def test_exabgp_well_known_community_names_are_parsed(name, number, shown):
     line = f"neighbor 10.0.0.2 local-ip 10.0.0.1 ipv4 unicast 192.0.2.1/32 next-hop self {shown.format(name)}"
     ((_, route),) = exabgp.routes_of([line])
     others = ((64500, 80),) if "64500" in shown else ()

@@ -1,4 +1,4 @@
-"""Packets as they were on the wire, beside scapy's."""
+"""Fragmentation and checksum completion, compared with scapy."""
 
 import pytest
 from scapy.layers.inet import IP, TCP, UDP, fragment, in4_pseudoheader
@@ -11,19 +11,19 @@ FOUR, SIX = IP(src="192.0.2.1", dst="192.0.2.2", id=77), IPv6(src="2001:db8::1",
 DATAGRAM = UDP(sport=7, dport=9) / (bytes(range(251)) * 12)
 
 
-def test_fragments_are_those_of_scapy():
+def test_fragments_match_scapy():
     assert cut(bytes(FOUR / DATAGRAM), 1500, 5) == [bytes(piece) for piece in fragment(FOUR / DATAGRAM, 1480)]
     six = fragment6(SIX / IPv6ExtHdrFragment(id=5) / DATAGRAM, 1280)
     assert cut(bytes(SIX / DATAGRAM), 1280, 5) == [bytes(piece) for piece in six]
 
 
-def test_a_packet_that_fits_stays_whole():
+def test_packet_that_fits_is_not_fragmented():
     packet = bytes(SIX / DATAGRAM)
     assert cut(packet, len(packet), 5) == [packet]
 
 
 @pytest.mark.parametrize("transport", [TCP(), UDP()], ids=["TCP", "UDP"])
-def test_only_a_checksum_that_was_left_to_the_device_is_completed(transport):
+def test_only_an_offloaded_checksum_is_completed(transport):
     right = bytes(FOUR / transport / b"odd")
     begun, wrong = IP(right), IP(right)
     begun.payload.chksum = checksum(in4_pseudoheader(begun.proto, begun, len(right) - 20)) ^ 0xFFFF

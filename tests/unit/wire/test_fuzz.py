@@ -1,7 +1,7 @@
-"""Fuzzing of the wire formats: each corrupt message is read or refused with a reason, in bounded time and memory.
+"""Fuzzing of the wire formats: each corrupt message is decoded or rejected with a reason, in bounded time and memory.
 
-``RELEVO_FUZZ`` sets the number of messages, a few thousand by default, and ``RELEVO_SEED`` the seed. A message with an outcome
-that no message had before becomes an example for those that follow: what is behind one check is then reached as well.
+``RELEVO_FUZZ`` sets the number of messages, a few thousand by default, and ``RELEVO_SEED`` the seed. A message with a new outcome
+is added to the seed corpus, so that later messages also reach the code behind that check.
 """
 
 import gc
@@ -56,19 +56,19 @@ from tests.unit.wire.test_xfrm import OUT as POLICY
 COUNT = int(os.environ.get("RELEVO_FUZZ", sized(5000, 100_000)))
 SEED = int(os.environ.get("RELEVO_SEED", "4"))
 GROWTH = 200_000
-"""Bytes that may be left afterwards: the interpreter's own caches, and a thousand past sessions of a machine."""
+"""Bytes that may stay allocated afterwards: the interpreter's caches, and a thousand past sessions of a state machine."""
 PEAK_KB = 20_000
-"""Kilobytes by which the process may grow meanwhile: a message has a few hundred bytes, what is read from it not much more."""
+"""Maximum growth of the process in kilobytes. A message has a few hundred bytes, and its decoded form little more."""
 TRACED = 5_000
-"""Messages whose memory is traced, which is three times slower."""
+"""Number of messages that run under tracemalloc, which is three times slower."""
 BATCH, BATCH_S = 1_000, 20
-"""Messages, and the seconds of processor time after which they hang; they take a thirtieth of a second."""
+"""Messages per batch, and the CPU seconds after which a batch is considered hung. A batch normally takes 1/30 s."""
 LONGEST, EXAMPLES = 4_000, 1_000
-"""Bytes of a message that may become an example, and how many examples there are at most."""
+"""Maximum size in bytes of a message in the seed corpus, and maximum number of messages in it."""
 
 
 def corrupted(chance, seeds):
-    """Return a message with some bytes changed, cut off or inserted."""
+    """Return a message with some bytes changed, truncated or inserted."""
     data = bytearray(chance.choice(seeds))
     for _ in range(chance.randint(1, 6)):
         place = chance.randrange(len(data) + 1)
@@ -100,7 +100,7 @@ def sync_seeds():
 
 def read_sync(data):
     found = ipvs_sync.decode(data, 5)
-    # with the right length in the header, the entries are read
+    # With the correct length in the header, the entries are decoded.
     resized = data[:2] + struct.pack("!H", len(data)) + data[4:] if len(data) >= 4 else data
     again = ipvs_sync.decode(resized, 5)
     return [*found.refused, *again.refused, *("accepted" for _ in again.entries)]
@@ -164,7 +164,7 @@ PEERS.receive(SetRoles(True, True), 0.0)
 
 
 def read_message(data):
-    """Read the data as it is, then with a valid tag, as from a faulty director; give what verifies to a machine."""
+    """Verify the data as it is, then with a valid tag, as from a faulty node. Pass valid messages to the state machine."""
     text = data[: -sync_messages.TAG_BYTES]
     outcome = []
     for each in (data, text + sync_messages._tag(text, KEY)):
@@ -174,7 +174,7 @@ def read_message(data):
             continue
         effects = PEERS.receive(MessageReceived(message, "192.0.2.2"), 0.0)
         outcome += [effect.reason if isinstance(effect, Refused) else "accepted" for effect in effects] or ["accepted"]
-    # One peer that is far ahead has a list of ``KEPT`` missing batches: more than a leak here. test_sync_peers has its bound.
+    # A peer that is far ahead has ``KEPT`` missing batches, which would look like a leak. test_sync_peers checks that bound.
     if len(PEERS.peers) > MAX_PEERS // 2 or any(peer.batches.lag > 100 for peer in PEERS.peers.values()):
         PEERS.expire(0.0)
         for peer in list(PEERS.peers.values()):
@@ -187,7 +187,7 @@ def advert_seeds():
 
 
 def read_advert(data):
-    """Read the data as it is, and with a right checksum, which a forger writes too."""
+    """Decode the data as it is, and with a valid checksum, which a forged packet would also have."""
     outcome = []
     resummed = data[:6] + b"\0\0" + data[8:]
     if len(data) >= 8:
@@ -208,7 +208,7 @@ def authenticated_seeds():
 
 
 def read_authenticated(data):
-    """Read the data as they are, and with a right digest, as of somebody who knows the key."""
+    """Decode the data as it is, and with a valid digest, as from a sender that has the key."""
     outcome = []
     for resigned in (False, True):
         found = ah.unwrap(data)
@@ -338,7 +338,7 @@ def worker_seeds():
 
 
 def read_worker(data):
-    """Read a stream of a worker's, as it is and as one frame: a worker that has been broken into says what it likes."""
+    """Decode a worker's stream, as it is and as one frame. A compromised worker can send arbitrary bytes."""
     outcome = []
     for each in (data, struct.pack("!I", len(data)) + data, struct.pack("!I", len(data) - 4 & 0xFFFF) + data[4:]):
         try:
@@ -363,11 +363,11 @@ CASES = {
     "control": (control_seeds(), read_control, 6),
     "worker": (worker_seeds(), read_worker, 6),
 }
-"""Examples, what reads them, and how many outcomes there are at least, acceptance among them."""
+"""The seeds, the decoder, and the minimum number of distinct outcomes, including acceptance."""
 
 
 class Fuzzer:
-    """Feeds corrupt messages to a reader, and learns from those that it answers in a new way."""
+    """Feeds corrupt messages to a decoder, and adds those with a new outcome to the seeds."""
 
     def __init__(self, seeds, read):
         self.chance = random.Random(SEED)
@@ -387,7 +387,7 @@ class Fuzzer:
 
 
 def hangs(_signal, _frame):
-    raise AssertionError(f"a message among the last {BATCH} is read for more than {BATCH_S} s")
+    raise AssertionError(f"decoding the last {BATCH} messages took more than {BATCH_S} s")
 
 
 @pytest.fixture
@@ -403,7 +403,7 @@ def peak_kb():
 
 
 @pytest.mark.parametrize(("seeds", "read", "least"), CASES.values(), ids=CASES)
-def test_corrupt_messages_are_read_or_refused_in_bounded_time_and_memory(seeds, read, least, watchdog, request):
+def test_corrupt_messages_are_decoded_or_rejected_in_bounded_time_and_memory(seeds, read, least, watchdog, request):
     fuzzer = Fuzzer(seeds, read)
     watchdog()
     fuzzer.feed(BATCH)  # fills the caches

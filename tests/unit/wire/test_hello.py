@@ -1,4 +1,4 @@
-"""What directors tell each other fits a frame, and is read by releases before and after."""
+"""A hello fits in one frame, and is compatible with older and newer releases."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relevo.wire.signed_hello import decode, encode
 
 ENDS = ("10.0.0.1", "10.0.0.2")
 FIRST = ("lb1", 1e9, 7, "services", "table", 1, ("192.0.2.1/32",), 12)
-"""What the first releases with such messages say."""
+"""The fields that the first releases with hellos send."""
 
 
 def test_the_longest_message_fits_a_frame() -> None:
@@ -22,22 +22,22 @@ def test_the_longest_message_fits_a_frame() -> None:
     assert len(sent) <= MAX_HELLO
     assert decode(sent, b"key", *ENDS) == longest
     explained = replace(longest, why=Reason(Why.TEXT, (longest.worst,)))
-    assert encode(explained, b"key", *ENDS) == sent  # the receiver would refuse it, and take the director for silent
+    assert encode(explained, b"key", *ENDS) == sent  # the receiver would reject a longer one, and consider the node down
 
 
-def test_a_message_of_a_former_release_is_read_and_later_fields_are_passed_over() -> None:
+def test_older_message_is_decoded_and_unknown_fields_are_skipped() -> None:
     nothing = bytes(32)
     assert decode(nothing + msgspec.msgpack.encode(FIRST), b"", *ENDS) == Hello(*FIRST)
     later = (*FIRST, "ok", 0, "", ("VI_1",), None, (), None, False, "something new")
     assert decode(nothing + msgspec.msgpack.encode(later), b"", *ENDS) == Hello(*FIRST, "ok", 0, "", ("VI_1",))
 
 
-def test_a_text_is_cut_between_characters() -> None:
+def test_text_is_truncated_at_a_character_boundary() -> None:
     assert shortened("short", 5) == "short"
     assert shortened("señales que siguen", 7) == "señ…"
 
 
-def test_long_reasons_are_left_out_the_oldest_first() -> None:
+def test_oversized_reasons_are_dropped_oldest_first() -> None:
     departures = tuple(Departure(bytes([number]), in_words("x" * 500), 1.0) for number in (1, 2, 3, 4))
     sent = encode(Hello("lb1", 1.0, 1, departures=departures, ending=in_words("stopped")), b"", "a", "b")
     assert decode(sent, b"", "a", "b") == Hello("lb1", 1.0, 1, departures=departures[:2], ending=in_words("stopped"))

@@ -1,4 +1,4 @@
-"""IPv4 headers that scapy writes, and lengths that lie."""
+"""Decoding of IPv4 headers from scapy, and of headers with inconsistent lengths."""
 
 import pytest
 from hypothesis import given
@@ -17,7 +17,7 @@ def with_byte(at, value):
 
 
 @given(ADDRESSES, ADDRESSES, st.integers(0, 255), st.binary(max_size=100))
-def test_what_scapy_writes_is_read(source, destination, ttl, payload):
+def test_scapy_packet_is_decoded(source, destination, ttl, payload):
     packet = bytes(IP(src=source, dst=destination, ttl=ttl) / Raw(payload))
     assert decode_ipv4(packet) == Ipv4Packet(source, destination, ttl, payload)
 
@@ -28,11 +28,11 @@ def test_options_are_not_payload():
     assert decode_ipv4(packet).payload == b"payload"
 
 
-def test_what_follows_the_total_length_is_padding():
+def test_bytes_after_the_total_length_are_ignored():
     assert decode_ipv4(PACKET + b"\0" * 19) == decode_ipv4(PACKET)
 
 
-def test_a_packet_may_be_a_header_alone():
+def test_payload_may_be_empty():
     assert decode_ipv4(bytes(IP(src="10.0.0.1", dst="10.0.0.2"))).payload == b""
 
 
@@ -43,7 +43,7 @@ def test_a_packet_may_be_a_header_alone():
         PACKET[: MIN_HEADER - 1],
         with_byte(0, 0x65),  # version 6
         with_byte(0, 0x44),  # header of 16 bytes
-        with_byte(0, 0x40),  # of none
+        with_byte(0, 0x40),  # header of 0 bytes
         with_byte(0, 0x4F),  # longer than the packet
         with_byte(3, 19),  # total below the header
         with_byte(3, 0),
@@ -51,12 +51,12 @@ def test_a_packet_may_be_a_header_alone():
         with_byte(2, 0xFF),
     ],
 )
-def test_lengths_that_lie_are_refused(data):
+def test_inconsistent_lengths_are_rejected(data):
     assert decode_ipv4(data) is None
 
 
 @pytest.mark.parametrize("length", range(len(PACKET)))
-def test_a_truncated_packet_is_refused(length):
+def test_truncated_packet_is_rejected(length):
     assert decode_ipv4(PACKET[:length]) is None
 
 

@@ -1,4 +1,4 @@
-"""IPVS's netlink messages: widths and byte orders as the kernel has them, and answers that lie."""
+"""IPVS netlink messages: the kernel's widths and byte orders, and malformed replies."""
 
 import struct
 
@@ -19,11 +19,11 @@ def inside(body, kind):
     return {k: bytes(v) for k, v in attributes(attributes(memoryview(body))[kind]).items()}
 
 
-def test_a_service_is_encoded_in_the_kernel_s_widths_and_orders():
+def test_service_is_encoded_with_kernel_widths_and_byte_orders():
     attrs = inside(
         ipvs_netlink.encode_service(Service(identity=WEB, scheduler="rr", flags=5, timeout_s=360, netmask=0xFFFFFF00)), 1
     )
-    assert attrs == {  # by the numbers of linux/ip_vs.h, not by the names that the module has for them
+    assert attrs == {  # the numbers from linux/ip_vs.h, independent of the module's constants
         1: b"\2\0",  # address family
         2: b"\6\0",  # protocol
         3: bytes((192, 0, 2, 10)),
@@ -43,18 +43,18 @@ def test_an_ipv6_mask_is_a_plain_number_and_a_mark_has_no_address():
     assert not {2, 3, 4} & set(attrs)
 
 
-def test_a_tunnel_s_port_is_in_network_order():
+def test_tunnel_port_is_in_network_byte_order():
     server = Destination(address="10.0.0.1", port=80, method=Method.TUNNEL, tunnel_type=1, tunnel_port=6080, tunnel_flags=1)
     attrs = inside(ipvs_netlink.encode_destination(WEB, server), 2)
     assert (attrs[13], attrs[14], attrs[15]) == (b"\1", (6080).to_bytes(2, "big"), b"\1\0")
 
 
-def test_the_interface_of_a_daemon_may_have_any_letters():
+def test_daemon_interface_name_may_be_non_ascii():
     daemon = Daemon(state=1, interface="señal0")
     assert ipvs_netlink.read_daemon(memoryview(ipvs_netlink.encode_daemon(daemon))) == daemon
 
 
-def test_a_daemon_s_port_is_in_the_machine_s_order():
+def test_daemon_port_is_in_host_byte_order():
     daemon = Daemon(state=1, interface="eth0", sync_id=5, max_length=1400, group="224.0.0.81", port=8848, ttl=3)
     attrs = inside(ipvs_netlink.encode_daemon(daemon), 3)
     assert attrs[7] == (8848).to_bytes(2, "little")
@@ -63,7 +63,7 @@ def test_a_daemon_s_port_is_in_the_machine_s_order():
 
 
 def dumped(service):
-    """A service as the kernel dumps it: the address always 16 bytes, counters behind."""
+    """Return a service as the kernel dumps it: the address always has 16 bytes, and counters follow."""
     attrs = inside(ipvs_netlink.encode_service(service), 1)
     if 3 in attrs:
         attrs[3] = attrs[3].ljust(16, b"\0")
@@ -72,7 +72,7 @@ def dumped(service):
 
 
 @pytest.mark.parametrize("identity", [WEB, WEB_6, MARK])
-def test_a_dumped_service_is_the_encoded_one(identity):
+def test_service_round_trip(identity):
     mask = 0xFFFF0000 if identity.family == 2 else 64
     service = Service(identity=identity, scheduler="wlc", flags=1, timeout_s=50, netmask=mask)
     assert ipvs_netlink.read_service(dumped(service)) == service
@@ -99,7 +99,7 @@ def test_a_dumped_server_may_be_of_the_other_family():
     assert (read.address, read.weight, read.active, read.inactive, read.persistent) == ("2001:db8::5", 3, 7, 8, 9)
 
 
-def test_time_outs_and_info():
+def test_timeouts_and_info():
     assert ipvs_netlink.read_timeouts(memoryview(ipvs_netlink.encode_timeouts(Timeouts(900, 120, 300)))) == Timeouts(
         900, 120, 300
     )
@@ -130,7 +130,7 @@ LIES = [
 
 
 @pytest.mark.parametrize(("change", "fault"), LIES)
-def test_an_attribute_that_lies_is_malformed(change, fault):
+def test_attribute_with_a_wrong_size_or_value_is_malformed(change, fault):
     with pytest.raises(Malformed) as refused:
         ipvs_netlink.read_service(_with(change))
     assert refused.value.fault is fault
@@ -144,7 +144,7 @@ def _with(change):
 # -- framing ----------------------------------------------------------------------------------------------------------
 
 
-def test_requests_are_read_back():
+def test_request_round_trip():
     first = netlink.request(33, netlink.DUMP, 5, 4, 1, attribute(1, b"abc"))
     second = netlink.request(33, 0, 6, 17, 1, b"")
     read = list(messages(first + second))
@@ -153,7 +153,7 @@ def test_requests_are_read_back():
     assert (command, {k: bytes(v) for k, v in attributes(body).items()}) == (4, {1: b"abc"})
 
 
-def test_an_acknowledgement_has_its_number_positive():
+def test_acknowledgement_errno_is_positive():
     payload = struct.pack("=i", -17) + bytes(16)
     data = struct.pack("=IHHII", 16 + len(payload), netlink.ERROR, 0, 5, 0) + payload
     (answer,) = messages(data)
@@ -168,7 +168,7 @@ def test_an_acknowledgement_has_its_number_positive():
         (struct.pack("=IHHII", 32, 2, 0, 0, 0), Fault.TRUNCATED),
     ],
 )
-def test_a_message_that_is_not_whole_is_malformed(data, fault):
+def test_incomplete_message_is_malformed(data, fault):
     with pytest.raises(Malformed) as refused:
         list(messages(data))
     assert refused.value.fault is fault
@@ -177,7 +177,7 @@ def test_a_message_that_is_not_whole_is_malformed(data, fault):
 @pytest.mark.parametrize(
     ("data", "fault"), [(b"\1\0", Fault.TRUNCATED), (b"\3\0\1\0", Fault.LENGTH), (b"\x09\0\1\0", Fault.TRUNCATED)]
 )
-def test_an_attribute_that_is_not_whole_is_malformed(data, fault):
+def test_incomplete_attribute_is_malformed(data, fault):
     with pytest.raises(Malformed) as refused:
         attributes(memoryview(data))
     assert refused.value.fault is fault
@@ -190,7 +190,7 @@ def test_short_payloads_are_malformed():
             read(empty)
 
 
-def test_a_family_is_asked_for_and_read():
+def test_family_request_and_reply():
     (asked,) = messages(netlink.ask_family("IPVS", 3))
     assert netlink.generic(asked)[0] == 3
     body = struct.pack("=BBH", 1, 2, 0) + attribute(1, b"\x21\0")
@@ -204,7 +204,7 @@ def test_a_family_is_asked_for_and_read():
 
 
 @given(st.binary(max_size=120))
-def test_noise_is_malformed_or_read(noise):
+def test_random_bytes_are_decoded_or_malformed(noise):
     readers = (
         ipvs_netlink.read_service, ipvs_netlink.read_daemon, ipvs_netlink.read_timeouts, ipvs_netlink.read_info,
         lambda body: ipvs_netlink.read_destination(body, 2),

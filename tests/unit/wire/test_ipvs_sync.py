@@ -1,4 +1,4 @@
-"""IPVS's synchronisation protocol: messages captured from a kernel, malformed messages, and noise."""
+"""The IPVS sync protocol: messages captured from a kernel, malformed messages, and random bytes."""
 
 from ipaddress import ip_address
 
@@ -119,12 +119,12 @@ def test_encoded_entries_are_decoded_and_messages_keep_the_length_limit(given_en
     assert all(len(m) <= length or m[4] == 1 for m in messages)
 
 
-def test_a_message_has_as_many_entries_as_the_kernel_s():
+def test_entries_per_message_match_the_kernel():
     sizes = [message[4] for message in assemble(1, [encode(CONNECTION)] * 100)]
     assert sizes == [40, 40, 20]
 
 
-def test_no_message_has_more_entries_than_its_counter_can_count():
+def test_message_has_at_most_255_entries():
     sizes = [message[4] for message in assemble(1, [encode(CONNECTION)] * 600, 65_507)]
     assert sizes == [255, 255, 90]
 
@@ -161,7 +161,7 @@ def test_an_invalid_value_drops_the_entry_and_a_wrong_length_drops_the_rest(mess
     assert (received.refused, len(received.entries)) == (refused, taken)
 
 
-def test_another_sync_id_is_refused_and_0_accepts_all():
+def test_other_sync_id_is_rejected_and_0_accepts_all():
     assert decode(CAPTURED, 5).refused == []
     assert decode(CAPTURED, 6) == ([], [SyncRefusal.SYNC_ID])
     assert len(decode(CAPTURED, 0).entries) == 3
@@ -198,13 +198,13 @@ def test_version_0_is_decoded():
 
 
 @given(st.binary(max_size=200))
-def test_noise_is_refused_without_an_error(noise):
+def test_random_bytes_are_rejected_without_raising(noise):
     received = decode(noise)
     assert received.entries == [] or len(noise) >= 28
 
 
 @given(st.binary(max_size=100), st.integers(0, 255))
-def test_noise_after_a_valid_header_is_refused_without_an_error(noise, count):
+def test_random_bytes_after_a_valid_header_are_rejected_without_raising(noise, count):
     header = bytes((0, 5)) + (8 + len(noise)).to_bytes(2, "big") + bytes((count, 1, 0, 0))
     received = decode(header + noise)
     assert len(received.entries) + len(received.refused) <= count or (count == 0 and not received.entries)

@@ -1,4 +1,4 @@
-"""Unsolicited neighbour advertisements, beside scapy."""
+"""Neighbour solicitations and unsolicited advertisements, compared with scapy."""
 
 import pytest
 from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_NS, ICMPv6NDOptDstLLAddr, ICMPv6NDOptSrcLLAddr, IPv6
@@ -10,17 +10,17 @@ from relevo.wire.ndp import neighbour_advertisement, probe, read_claim
 MAC = bytes.fromhex("020000000001")
 
 
-def test_a_probe_is_the_solicitation_that_scapy_would_write():
+def test_probe_matches_scapy_solicitation():
     headers = Ether(src="02:00:00:00:00:01", dst="33:33:ff:12:00:09") / IPv6(src="fe80::ff:fe00:1", dst="ff02::1:ff12:9")
     assert probe(MAC, "fd00::12:9") == bytes(headers / ICMPv6ND_NS(tgt="fd00::12:9") / ICMPv6NDOptSrcLLAddr(lladdr=headers.src))
 
 
-def test_a_router_says_that_it_is_one():
+def test_router_flag_is_set():
     advertisement = Ether(neighbour_advertisement(MAC, "fd00::9", router=True))[ICMPv6ND_NA]
     assert (advertisement.R, advertisement.S, advertisement.O) == (1, 0, 1)
 
 
-def test_the_frame_is_what_scapy_reads_and_would_write():
+def test_advertisement_matches_scapy():
     frame = neighbour_advertisement(MAC, "fd00::9")
     read = Ether(frame)
     assert (read.dst, read.src) == ("33:33:00:00:00:01", "02:00:00:00:00:01")
@@ -34,12 +34,12 @@ def test_the_frame_is_what_scapy_reads_and_would_write():
 
 
 @pytest.mark.parametrize("solicited", [False, True])
-def test_an_advertisement_says_whose_an_address_is(solicited):
+def test_advertisement_is_decoded_as_a_claim(solicited):
     advertisement = IPv6(src="fe80::1") / ICMPv6ND_NA(tgt="fd00::9", S=solicited) / ICMPv6NDOptDstLLAddr(lladdr=MAC.hex(":"))
     assert read_claim(bytes(advertisement)) == Claim(MAC, "fd00::9", gratuitous=not solicited)
 
 
-def test_what_is_no_advertisement_with_a_hardware_address_says_nothing():
+def test_packet_other_than_an_advertisement_with_a_mac_address_is_ignored():
     packet = neighbour_advertisement(MAC, "fd00::9")[14:]
     assert read_claim(packet) == Claim(MAC, "fd00::9", gratuitous=True)
     assert [read_claim(packet[:length]) for length in range(len(packet))] == [None] * len(packet)
@@ -47,6 +47,6 @@ def test_what_is_no_advertisement_with_a_hardware_address_says_nothing():
     assert read_claim(bytes(IPv6() / ICMPv6ND_NA(tgt="fd00::9") / ICMPv6NDOptSrcLLAddr(lladdr=MAC.hex(":")))) is None
 
 
-def test_an_advertisement_that_has_crossed_a_router_says_nothing():
+def test_routed_advertisement_is_ignored():
     advertisement = ICMPv6ND_NA(tgt="fd00::9") / ICMPv6NDOptDstLLAddr(lladdr=MAC.hex(":"))
     assert read_claim(bytes(IPv6(src="2001:db8::7", dst="fd00::9", hlim=254) / advertisement)) is None

@@ -1,4 +1,4 @@
-"""Events of processes as the kernel sends them; those of threads are none."""
+"""Decoding of the kernel's process events. Thread events are ignored."""
 
 import struct
 
@@ -33,7 +33,7 @@ def test_events():
     ]
 
 
-def test_threads_and_other_events_are_left_out():
+def test_thread_events_and_other_event_types_are_ignored():
     thread = datagram(1, struct.pack("=IIII", 10, 10, 12, 10))
     assert (
         list(decode_events(thread + datagram(4, b"") + datagram(2, struct.pack("=II", 12, 10)) + datagram(1, b"", index=9))) == []

@@ -1,4 +1,4 @@
-"""Addresses and links over rtnetlink: what is asked, what is read, and what is refused."""
+"""Addresses and links over rtnetlink: requests, replies and malformed messages."""
 
 import struct
 
@@ -20,13 +20,13 @@ def payload(data):
 
 
 @pytest.mark.parametrize("address", [IPV4, IPV6])
-def test_what_is_asked_for_reads_as_it_was_meant(address):
+def test_address_round_trip(address):
     asked = payload(rtnetlink.add_address(7, address))
     assert (asked.type, asked.sequence) == (rtnetlink.NEW_ADDRESS, 7)
     assert list(rtnetlink.decode_addresses([asked])) == [address]
 
 
-def test_the_options_of_an_address_are_asked_for_and_a_deprecated_one_by_its_lifetime():
+def test_address_options_are_sent_as_flags_and_deprecated_as_a_lifetime():
     flags = rtnetlink.OPTIONS | rtnetlink.NODAD
     asked = payload(rtnetlink.add_address(7, Address(3, "fd00::9", 64, "", "", 0, flags)))
     attrs = attributes(asked.payload[8:])
@@ -36,13 +36,13 @@ def test_the_options_of_an_address_are_asked_for_and_a_deprecated_one_by_its_lif
     assert read.flags == flags & ~rtnetlink.DEPRECATED  # the kernel sets the flag
 
 
-def test_a_removal_names_the_prefix_length_in_the_way_that_the_kernel_compares():
+def test_removal_includes_ifa_address_so_that_the_prefix_length_is_compared():
     asked = payload(rtnetlink.delete_address(1, IPV4))
     assert asked.type == rtnetlink.DELETE_ADDRESS
     assert bytes(asked.payload).count(bytes([10, 0, 0, 9])) == 2, "IFA_LOCAL and IFA_ADDRESS"
 
 
-def test_other_families_and_messages_are_left_out():
+def test_other_families_and_message_types_are_skipped():
     other = payload(rtnetlink.message(rtnetlink.NEW_ADDRESS, 0, 1, struct.pack("=BBBBI", 7, 0, 0, 0, 1)))
     link = payload(rtnetlink.message(rtnetlink.NEW_LINK, 0, 1, bytes(16)))
     assert list(rtnetlink.decode_addresses([other, link])) == []
@@ -64,13 +64,13 @@ def newaddr(body, family=2, length=24):
         newaddr(b"\xff\xff\2\0"),
     ],
 )
-def test_what_cannot_be_an_address_is_refused(message):
+def test_malformed_address_is_rejected(message):
     with pytest.raises(Malformed):
         list(rtnetlink.decode_addresses([message]))
 
 
 @given(st.binary(max_size=80))
-def test_no_bytes_break_the_decoder(data):
+def test_random_bytes_are_decoded_or_malformed(data):
     address, link = (payload(rtnetlink.message(kind, 0, 1, data)) for kind in (rtnetlink.NEW_ADDRESS, rtnetlink.NEW_LINK))
     for read in (
         lambda: list(rtnetlink.decode_addresses([address])),
@@ -88,16 +88,18 @@ def link(*given):
     return payload(rtnetlink.message(rtnetlink.NEW_LINK, 0, 1, head + b"".join(attribute(*each) for each in given)))
 
 
-def test_a_link_says_what_it_is_and_whose_port():
+def test_link_type_and_master_type_are_decoded():
     name, master = (3, b"veth0\0"), (10, struct.pack("=I", 4))
     veth = link(name, master, (18, attribute(1, b"veth\0") + attribute(4, b"bridge\0")), (37, bytes(4)))
     assert list(rtnetlink.decode_links([veth])) == [Link(7, "veth0", 1, 1, "veth", "bridge", True, 0)]
     program = (43, attribute(2, b"\1") + attribute(4, struct.pack("=I", 99)))
     assert list(rtnetlink.decode_links([link(name, program)])) == [Link(7, "veth0", 1, 1, "", "", False, 99)]
-    assert [each.port_of for each in rtnetlink.decode_links([link(name, master)])] == ["?"], "a port, whoever its master is"
+    assert [each.port_of for each in rtnetlink.decode_links([link(name, master)])] == ["?"], (
+        "the link has a master of unknown type"
+    )
 
 
-def test_a_macvlan_says_what_it_is_on():
+def test_macvlan_parent_and_mode_are_decoded():
     information = attribute(1, b"macvlan\0") + attribute(2, attribute(1, struct.pack("=I", rtnetlink.MACVLAN_VEPA)))
     listed = link(
         (3, b"vrrp.51\0"), (5, struct.pack("=I", 2)), (18, information), (27, struct.pack("=I", 9)), (1, b"\0\0^\0\x01\x33")
@@ -108,7 +110,7 @@ def test_a_macvlan_says_what_it_is_on():
 
 
 @pytest.mark.parametrize("broken", [link(), link((3, b"x"), (43, attribute(4, b"12"))), link((3, b"x"), (18, b"123"))])
-def test_what_cannot_be_a_link_is_refused(broken):
+def test_malformed_link_is_rejected(broken):
     with pytest.raises(Malformed):
         list(rtnetlink.decode_links([broken]))
 

@@ -1,4 +1,4 @@
-"""What BIRD 2.0 and 3.1, FRR 8.4 and 10.3, and ExaBGP 4.2 and 5.0 said on their control sockets, and what is said to them."""
+"""Replies recorded from BIRD 2.0 and 3.1, FRR 8.4 and 10.3, and ExaBGP 4.2 and 5.0, and the commands sent to them."""
 
 import pytest
 from hypothesis import given
@@ -40,20 +40,20 @@ def replies(data, step=1 << 16):
 
 
 @pytest.mark.parametrize("step", [1, 7, 1 << 16])
-def test_replies_of_bird_are_the_same_in_pieces(step):
+def test_bird_replies_are_parsed_in_any_chunk_size(step):
     greeting, routes = replies(ROUTES, step)
     assert greeting == [bird.Line(1, "BIRD 2.0.12 ready.")]
     assert bird.routes_of(routes) == {PLAIN, RICH}
 
 
-def test_protocols_of_bird_have_a_kind_and_a_state():
+def test_bird_protocol_kind_and_state():
     (reply,) = replies(PROTOCOLS)
     protocols = bird.protocols_of(reply)
     assert protocols["relevo4"] == bird.Protocol("Static", up=True)
     assert protocols["up"] == bird.Protocol("BGP", up=False)
 
 
-def test_an_error_of_bird_is_its_text():
+def test_bird_error_text():
     (reply,) = replies(b"0002-Reading configuration from bird.conf\n8002 /etc/bird/bird.conf:2:8 syntax error\n")
     assert bird.error_of(reply) == "/etc/bird/bird.conf:2:8 syntax error"
 
@@ -67,13 +67,13 @@ LONG = b"""0001 BIRD 3.1.8 ready.
  \tbgp_med: 20
  \tbgp_large_community: (64500, 1, 2)
  \t\t(64500, 1, 3)
-+A message to nobody
++An asynchronous message
 8000-<line overflow>
 0000 
 """  # noqa: W291
 
 
-def test_a_long_attribute_of_bird_goes_on_in_the_next_line():
+def test_bird_attribute_continuation_lines():
     _, routes = replies(LONG)
     communities = ((64500, 1), (64500, 1, 2), (64500, 1, 3), (64500, 2), (64500, 3))
     assert bird.error_of(routes) == ""
@@ -86,7 +86,7 @@ FILTER4 = (
 )
 
 
-def test_the_file_for_bird():
+def test_bird_configuration_file():
     possible = [RICH, BgpRoute("2001:db8::80/128")]
     file = bird.render_file(possible, [RICH], "relevo-3fa2c1", "/run/relevo-bgp/bird.conf")
     assert file.on == {"relevo6_off_2001_db8__80_128"}
@@ -114,7 +114,7 @@ protocol static relevo6 {{
     )
 
 
-def test_bird_has_another_version_to_read_only_for_another_route():
+def test_bird_file_version_changes_with_routes_but_not_with_switches():
     def version(possible, announced, interface="relevo-1"):
         return bird.render_file(possible, announced, interface, "/run/b/bird.conf").version
 
@@ -129,7 +129,7 @@ def test_bird_has_another_version_to_read_only_for_another_route():
 
 
 @pytest.mark.parametrize("prefix", ["2001:db8::80/128", "fd00::80/128", "::/0"])
-def test_switches_of_bird_are_turned_where_they_are_not_as_wanted(prefix):
+def test_only_bird_switches_in_the_wrong_state_are_changed(prefix):
     up, down = bird.Protocol("Static", up=True), bird.Protocol("Static", up=False)
     one, other = bird.switch_of("192.0.2.80/32"), bird.mark_of(prefix)
     names = {"relevo4": up, "relevo4_office": up, one: down, other: up}
@@ -138,25 +138,25 @@ def test_switches_of_bird_are_turned_where_they_are_not_as_wanted(prefix):
 
 
 @pytest.mark.parametrize("data", [b"HTTP/1.1 400 Bad Request\r\n", b"\x16\x03\x01\n", b" begins with a space\n"])
-def test_what_does_not_speak_as_bird_is_refused(data):
-    with pytest.raises(ValueError, match="no line of a reply"):
+def test_non_bird_reply_is_rejected(data):
+    with pytest.raises(ValueError, match="unexpected line"):
         replies(data)
 
 
-def test_an_odd_line_of_bird_costs_that_line_alone():
+def test_unparsable_bird_line_is_skipped_and_recorded():
     reader = bird.Replies()
     _, routes = reader.feed(ROUTES.replace(b"1012-\tBGP.as_path", b"odd\n1012-\tBGP.as_path"))
     assert bird.routes_of(routes) == {PLAIN, RICH}
     assert reader.odd == {"odd"}
 
 
-def test_a_reply_without_an_end_is_refused():
-    with pytest.raises(ValueError, match="does not end"):
+def test_oversized_bird_reply_is_rejected():
+    with pytest.raises(ValueError, match="the reply is too long"):
         replies(b"1007-x" * (bird.MAX_REPLY // 5))
 
 
 @given(st.binary(max_size=400))
-def test_any_bytes_of_bird_are_read_or_refused(data):
+def test_random_bytes_from_bird_are_parsed_or_rejected(data):
     try:
         for reply in replies(data):
             bird.routes_of(reply), bird.protocols_of(reply), bird.error_of(reply)
@@ -199,7 +199,7 @@ ipv6 route 2001:db8::80/128 relevo-3fa2c1 tag 4210002
 """
 
 
-def test_the_running_configuration_of_frr_has_our_entries_and_no_others():
+def test_only_our_entries_are_parsed_from_the_frr_running_configuration():
     entries = frr.entries_in(BGPD)
     assert entries == {1: frr.attributes_of(RICH), 2: (((64500, 80), (65535, 0)), None, ())}
     assert frr.statics_in(STATICD) == {
@@ -208,7 +208,7 @@ def test_the_running_configuration_of_frr_has_our_entries_and_no_others():
     }
 
 
-def test_an_entry_for_frr_has_all_attributes():
+def test_frr_route_map_entry_has_all_attributes():
     assert frr.entry_of(1, frr.attributes_of(RICH)) == [
         "route-map relevo permit 1",
         "match tag 4210001",
@@ -220,7 +220,7 @@ def test_an_entry_for_frr_has_all_attributes():
     ]
 
 
-def test_another_tag_replaces_a_route_and_another_interface_needs_a_removal():
+def test_new_tag_replaces_a_route_and_new_interface_needs_a_removal():
     present = {"192.0.2.80/32": {("a", 1)}, "192.0.2.81/32": {("old", 1)}, "192.0.2.82/32": {("a", 1)}}
     wanted = {"192.0.2.80/32": ("a", 2), "192.0.2.81/32": ("a", 1)}
     removals, additions = frr.changes(present, wanted)
@@ -238,7 +238,7 @@ route-map: relevo Invoked: 3 Optimization: enabled Processed Change: false
 """
 
 
-def test_a_glance_at_frr_shows_when_an_entry_or_a_route_is_gone():
+def test_frr_spot_check_detects_a_missing_entry_or_route():
     there, gone = '{"prefix":"192.0.2.80/32","paths":[{}]}', "{\n}"
     assert frr.spot_check([RICH, PLAIN]) == ["show route-map relevo", "show bgp ipv4 unicast 192.0.2.80/32 json"]
     before = frr.spot_check_result([ENTRIES.format(3), there])
@@ -247,14 +247,14 @@ def test_a_glance_at_frr_shows_when_an_entry_or_a_route_is_gone():
     assert before - frr.spot_check_result([ENTRIES, gone]) == {"route"}
 
 
-def test_an_answer_of_frr_ends_with_its_status():
+def test_frr_reply_ends_with_its_status():
     assert frr.answer_of(b"") is None
     assert frr.answer_of(b"text\0\0\0") is None
     assert frr.answer_of(b"text\0\0\0\0") == ("text", True)
     assert frr.answer_of(b"% Unknown command\0\0\0\x02") == ("% Unknown command", False)
 
 
-def test_neighbours_of_frr():
+def test_frr_neighbours():
     peers = '{"10.0.0.2":{"state":"Established"},"10.0.0.3":{"state":"Active"}}'
     summary = f'{{"ipv4Unicast":{{"as":64500,"peers":{peers}}},"totalPeers":2,"of a later release":[true]}}'
     assert frr.peers_of(summary) == {"10.0.0.2": True, "10.0.0.3": False}
@@ -266,7 +266,7 @@ def test_neighbours_of_frr():
 
 
 @given(st.text(max_size=400))
-def test_any_text_of_frr_is_read_or_refused(text):
+def test_random_text_from_frr_is_parsed_or_rejected(text):
     frr.entries_in(f"route-map relevo permit 1\n{text}")
     frr.statics_in(text)
     for read in (frr.peers_of, frr.advertised_to):
@@ -287,7 +287,7 @@ SHOWN = [
 ]
 
 
-def test_routes_of_exabgp():
+def test_exabgp_routes():
     odd = "neighbor 10.0.0.2 local-ip 10.0.0.1 ipv4 unicast 192.0.2.82 via somewhere"
     assert list(exabgp.routes_of([odd, *SHOWN])) == [("10.0.0.2", RICH), ("10.0.0.2", PLAIN)]
     assert exabgp.odd_in([odd, *SHOWN]) == {odd}
@@ -303,12 +303,12 @@ def test_routes_of_exabgp():
     ids=["4.2", "5.0", "segments"],
 )
 @pytest.mark.parametrize("path", ["", " path-information 0.0.0.1"])
-def test_lists_of_exabgp_are_in_brackets_of_any_kind(attributes, path):
+def test_exabgp_lists_may_use_any_kind_of_bracket(attributes, path):
     line = f"neighbor 10.0.0.2 local-ip 10.0.0.1 in-open ipv4 unicast 192.0.2.80/32{path} next-hop 10.0.0.1 {attributes}"
     assert list(exabgp.routes_of([line])) == [("10.0.0.2", RICH)]
 
 
-def test_commands_for_exabgp():
+def test_exabgp_commands():
     assert exabgp.announce(RICH) == (
         "announce route 192.0.2.80/32 next-hop self as-path [ 64500 64500 64500 ] med 20 "
         "community [ 64500:80 ] large-community [ 64500:1:2 ]"
@@ -316,7 +316,7 @@ def test_commands_for_exabgp():
     assert exabgp.withdraw(RICH.prefix) == "withdraw route 192.0.2.80/32 next-hop self"
 
 
-def test_neighbours_of_exabgp():
+def test_exabgp_neighbours():
     rows = [
         "Peer            AS        up/down state       |     #sent     #recvd",
         "10.0.0.2        64501     0:00:08 established           3          1",
@@ -327,5 +327,5 @@ def test_neighbours_of_exabgp():
 
 
 @given(st.lists(st.text(max_size=120), max_size=5))
-def test_any_lines_of_exabgp_are_read(lines):
+def test_random_lines_from_exabgp_never_raise(lines):
     list(exabgp.routes_of(lines)), exabgp.peers_of(lines)

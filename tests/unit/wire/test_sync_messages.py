@@ -1,4 +1,4 @@
-"""Messages between directors that share a key: authenticated ones are read, all others are refused."""
+"""Sync messages between nodes that share a key: authenticated ones are decoded, and all others are rejected."""
 
 import pytest
 from hypothesis import given
@@ -93,7 +93,7 @@ def test_the_wire_format_does_not_change(body, expected):
 
 
 @given(MESSAGES)
-def test_an_authenticated_message_is_read(message):
+def test_authenticated_message_round_trip(message):
     assert verify(authenticate(message, KEY), KEY) == message
 
 
@@ -111,16 +111,16 @@ def test_a_changed_byte_fails_verification(message, data):
 
 
 @given(MESSAGES, st.data())
-def test_a_truncated_message_is_refused(message, data):
+def test_truncated_message_is_rejected(message, data):
     whole = authenticate(message, KEY)
     assert isinstance(verify(whole[: data.draw(st.integers(0, len(whole) - 1))], KEY), MessageRefusal)
 
 
-def test_a_message_under_another_key_is_refused():
+def test_message_with_a_different_key_is_rejected():
     assert verify(authenticate(MESSAGE, b"another"), KEY) is MessageRefusal.TAG
 
 
-def test_a_kernel_s_message_is_unauthenticated_and_a_kernel_drops_our_messages():
+def test_kernel_message_is_unauthenticated_and_the_kernel_drops_ours():
     assert verify(CAPTURED, KEY) is MessageRefusal.UNAUTHENTICATED
     assert ipvs_sync.decode(authenticate(MESSAGE, KEY)).entries == []
 
@@ -147,7 +147,7 @@ def malformed(kind, body):
         (4, bytes(16), MessageRefusal.BODY),
     ],
 )
-def test_a_malformed_body_is_refused_although_its_tag_verifies(kind, body, refusal):
+def test_malformed_body_is_rejected_despite_a_valid_tag(kind, body, refusal):
     assert verify(malformed(kind, body), KEY) is refusal
 
 

@@ -1,4 +1,4 @@
-"""Adverts: known bytes, scapy as oracle, broken packets, and which of them an instance admits."""
+"""VRRP adverts: known bytes, scapy as test oracle, malformed packets, and which adverts an instance accepts."""
 
 import pytest
 from hypothesis import given
@@ -75,7 +75,7 @@ def test_golden_bytes(advert, pseudo_header, expected):
 
 
 @given(ADVERTS, ADDRESSES, ADDRESSES, st.booleans())
-def test_what_is_encoded_is_decoded(advert, source, destination, pseudo_header):
+def test_advert_round_trip(advert, source, destination, pseudo_header):
     data = encode(advert, source, destination, pseudo_header=pseudo_header)
     assert decode(data, Envelope(source, destination, 255), pseudo_header=pseudo_header) == advert
 
@@ -122,7 +122,7 @@ def test_an_advert_over_ipv6_is_decoded_and_scapy_writes_the_same(advert, source
     assert bytes(IPv6(src=source, dst=destination, hlim=255) / layer)[40:] == data
 
 
-def test_an_advert_over_ipv6_has_version_3_and_hop_limit_255_and_a_sum_over_its_addresses():
+def test_ipv6_advert_needs_version_3_hop_limit_255_and_a_pseudo_header_checksum():
     data = encode(example(3, addresses=("fe80::9",)), PEER6, GROUP6)
     assert decode(data, Envelope(PEER6, GROUP6, 255)) == example(3, addresses=("fe80::9",))
     assert decode(data, Envelope(PEER6, GROUP6, 254)) is AdvertRefusal.TTL
@@ -132,7 +132,7 @@ def test_an_advert_over_ipv6_has_version_3_and_hop_limit_255_and_a_sum_over_its_
 
 
 @given(ADVERTS_6, st.data())
-def test_every_flipped_bit_of_an_advert_over_ipv6_is_refused(advert, data):
+def test_every_flipped_bit_of_an_ipv6_advert_is_rejected(advert, data):
     encoded = bytearray(encode(advert, PEER6, GROUP6))
     bit = data.draw(st.integers(0, 8 * len(encoded) - 1))
     encoded[bit // 8] ^= 1 << bit % 8
@@ -185,7 +185,7 @@ def test_scapy_reads_version_2(advert):
     assert tuple(read.addrlist) == advert.addresses
 
 
-# -- refusals of the decoder ------------------------------------------------------------------------------------------
+# -- packets that are rejected-----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -206,31 +206,31 @@ def test_scapy_reads_version_2(advert):
         (packet(3)[:-1] + b"\x01", MULTICAST, AdvertRefusal.CHECKSUM),
     ],
 )
-def test_a_broken_packet_is_refused_with_its_reason(data, envelope, refusal):
+def test_malformed_packet_is_rejected_with_its_reason(data, envelope, refusal):
     assert decode(data, envelope) is refusal
 
 
 @pytest.mark.parametrize("version", [2, 3])
-def test_where_the_ttl_is_unknown_it_does_not_count(version):
+def test_unknown_ttl_is_not_checked(version):
     assert decode(packet(version, UNICAST), UNICAST) == example(version)
 
 
 @pytest.mark.parametrize("version", [2, 3])
-def test_every_truncation_is_refused(version):
+def test_every_truncation_is_rejected(version):
     data = packet(version, addresses=(VIP, "10.0.0.1"), priority=200)
     for length in range(len(data)):
         assert decode(data[:length], MULTICAST) is (AdvertRefusal.TRUNCATED if length < 8 else AdvertRefusal.LENGTH)
 
 
 @given(ADVERTS, st.booleans(), st.data())
-def test_every_flipped_bit_is_refused(advert, pseudo_header, data):
+def test_every_flipped_bit_is_rejected(advert, pseudo_header, data):
     encoded = bytearray(encode(advert, PEER, GROUP, pseudo_header=pseudo_header))
     bit = data.draw(st.integers(0, 8 * len(encoded) - 1))
     encoded[bit // 8] ^= 1 << bit % 8
     assert isinstance(decode(bytes(encoded), MULTICAST, pseudo_header=pseudo_header), AdvertRefusal)
 
 
-def test_every_single_flip_of_the_examples_is_refused():
+def test_every_single_bit_flip_of_the_examples_is_rejected():
     for version in (2, 3):
         good = packet(version)
         for bit in range(8 * len(good)):
@@ -296,7 +296,7 @@ SIGNED = {"secret": SECRET, "auth_type": AUTH_PASS}
         (example(3), MULTICAST, instance(version=3, authentication=PASS), None),
     ],
 )
-def test_an_advert_is_admitted_only_if_it_fits_the_instance(advert, envelope, listener, refusal):
+def test_advert_is_accepted_only_if_it_matches_the_instance(advert, envelope, listener, refusal):
     assert admit(advert, envelope, listener, OWN) is refusal
 
 

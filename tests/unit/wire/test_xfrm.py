@@ -1,4 +1,4 @@
-"""Policies of IPsec and chains of nftables, as the kernel lists them."""
+"""IPsec policies and nftables chains, as the kernel lists them."""
 
 from ipaddress import ip_network
 
@@ -12,25 +12,25 @@ OUT = bytes.fromhex(
     "ffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff000000000000000000000000000000000000000000000000"
     "0000000000000000000000000000000000000000000000009e4a296b00000000000000000000000000000000010000000100000000000000"
 ) + attribute(5, bytes(64))
-"""What Linux 6.18 lists for `ip xfrm policy add dir out dst 10.72.0.50 tmpl …`, with zeros for the template."""
+"""The Linux 6.18 dump for `ip xfrm policy add dir out dst 10.72.0.50 tmpl …`, with zeros for the template."""
 
 
 def listed(body, kind=xfrm.NEW_POLICY):
     return list(messages(message(kind, 0, 1, body)))
 
 
-def test_a_policy_guards_the_network_that_it_names():
+def test_outbound_policy_protects_its_destination():
     assert list(xfrm.guarded_networks(listed(OUT))) == [ip_network("10.72.0.50/32")]
 
 
 @pytest.mark.parametrize("direction", [0, 2])
-def test_a_policy_for_what_comes_in_guards_nothing(direction):
+def test_inbound_and_forward_policies_are_ignored(direction):
     body = bytearray(OUT)
     body[160] = direction
     assert list(xfrm.guarded_networks(listed(bytes(body)))) == []
 
 
-def test_a_policy_that_is_cut_off_is_refused():
+def test_truncated_policy_is_rejected():
     with pytest.raises(Malformed) as refused:
         list(xfrm.guarded_networks(listed(OUT[:80])))
     assert refused.value.fault is Fault.TRUNCATED
@@ -51,9 +51,9 @@ def test_a_hook_is_in_use_if_its_chain_has_rules_or_drops():
     [(1, 5, [nftables.PREROUTING]), (5, 0, [nftables.PREROUTING]), (5, 1, []), (3, 0, []), (7, 2, []), (2, 4, [])],
     ids=["ingress of inet", "ingress of netdev", "egress", "ARP", "bridge", "no NAT"],
 )
-def test_each_family_numbers_its_hooks_itself(family, hook, meant):
+def test_hook_numbers_depend_on_the_family(family, hook, meant):
     assert list(nftables.hooks_in_use(chain(hook, used=1, family=family))) == meant
 
 
-def test_a_chain_without_a_hook_is_none():
+def test_chain_without_a_hook_is_ignored():
     assert list(nftables.hooks_in_use(listed(bytes(4) + attribute(6, b"\0\0\0\7"), 10 << 8 | 3))) == []
