@@ -1,4 +1,4 @@
-"""Every data plane against one suite."""
+"""Conformance tests that every data plane must pass."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Hosts as people have them, each with a client, a director and a server. Every plane does what ``host_features`` says."""
+"""Common host setups, each with a client, a director and a server. Every data plane must behave as ``host_features`` lists."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ from tests.conformance.selftest import CLIENT, DIRECTOR, GATEWAY, KIND, PORT, SE
 from tests.ebpf.rig import classifier, marker
 
 WAIT_S: Final = 1.3
-"""A SYN that was lost comes again after a second."""
+"""A lost SYN is retransmitted after one second."""
 PATIENCE_S: Final = 12.0
-"""For what must succeed in the end: an emulated machine is slow."""
+"""Timeout for steps that must eventually succeed. It is long because an emulated host is slow."""
 SECOND_CLIENT: Final = "10.0.0.9"
 TUN: Final = "vpn0"
 OWN_TUN: Final = "/run/relevo-test-tun"
@@ -49,24 +49,24 @@ SOME_RULE: Final = ("ip saddr 192.0.2.1 drop", "-s 192.0.2.1 -j DROP")
 BULK: Final = 200_000
 SHAPER: Final = "tbf rate 1gbit burst 1m latency 1s"
 SILENCE_S: Final = 0.5
-"""Without a datagram, of twenty a second: they no longer arrive."""
+"""A flow of 20 datagrams per second is considered blocked if none arrives for this long."""
 
 Apply = Callable[..., list[Refused]]
 Socket = socket.socket
 
 
 class Lacks(AssertionError):
-    """The plane does not do what the host is built for; any other failure is one of the test."""
+    """The data plane does not support the feature of this setup. Any other exception is a failure of the test."""
 
 
 def decide(does: bool) -> None:
-    """End the test unless the plane does it."""
+    """End the test as unsupported if the condition is false."""
     if not does:
         raise Lacks
 
 
 def carries(sender: Socket, receiver: Socket) -> bool:
-    """Whether many full segments arrive as they were sent."""
+    """Whether many full-sized segments arrive intact."""
     data = os.urandom(BULK)
     threading.Thread(target=sender.sendall, args=(data,), daemon=True).start()
     with receiver.makefile("rb") as reader:
@@ -74,14 +74,14 @@ def carries(sender: Socket, receiver: Socket) -> bool:
 
 
 class Host:
-    """The stage of one test: NAT through a director that forwards. ``apply`` changes the table of the plane there, ``follow`` has
-    it notice what has changed on the host.
+    """The network of one test: NAT through a director with IP forwarding on. ``apply`` changes the table of the data plane, and
+    ``follow`` makes the data plane detect changes on the host.
     """
 
     def __init__(self, stage: Stage, apply: Apply, *, packets: bool, follow: Callable[[], object] = lambda: None) -> None:
         self.stage, self.apply, self.follow = stage, apply, follow
         self.packets = packets
-        """Whether the plane forwards packets; else it terminates connections."""
+        """True if the data plane forwards packets, false if it terminates connections."""
         self._open: list[Callable[[], object]] = []
         self._translates = False
         self.patience_s = PATIENCE_S
@@ -90,7 +90,7 @@ class Host:
         self.listen("server")
 
     def listen(self, space: str, port: int = PORT, address: str = "") -> Socket:
-        """Serve in a namespace: a connection gets the name of the namespace."""
+        """Start a server in a namespace. It sends the name of the namespace on each connection."""
         with self.stage.inside(space):
             listener = socket.socket()
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -109,7 +109,7 @@ class Host:
         return listener
 
     def serve(self, server: str = SERVER[4], port: int = PORT, **fields: Any) -> None:
-        """A virtual service with a server."""
+        """Add a virtual service with one real server."""
         forwarding, server_port = fields.pop("forwarding", Forwarding.NAT), fields.pop("server_port", PORT)
         key = fields.pop("key", ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], port)))
         if forwarding is Forwarding.NAT and not self._translates:
@@ -120,7 +120,7 @@ class Host:
         decide(self.apply(*operations) == [])
 
     def ask(self, port: int = PORT, source: tuple[str, int] = ("", 0), *, space: str = "client", limit_s: float = WAIT_S) -> str:
-        """Return who answers at the virtual address; empty when nobody does."""
+        """Connect to the VIP and return the name of the namespace that replies, or an empty string."""
         with self.stage.inside(space):
             client = socket.socket()
         with client:
@@ -134,7 +134,7 @@ class Host:
                 return ""
 
     def serves(self, *arguments: Any, **fields: Any) -> bool:
-        """Whether a client gets its answer, at the latest after some tries."""
+        """Whether a client receives a reply, retrying until the timeout."""
         ends = time.monotonic() + self.patience_s
         while not (answered := bool(self.ask(*arguments, **fields))) and time.monotonic() < ends:
             time.sleep(0.05)
@@ -142,7 +142,7 @@ class Host:
 
     @contextlib.contextmanager
     def connection(self, server: str = SERVER[4]) -> Iterator[tuple[Socket, Socket]]:
-        """A service of TCP; yield both ends of a connection."""
+        """Add a TCP service and yield both ends of a connection to it."""
         listener, client = self.socket("server"), self.socket("client")
         listener.bind(("", PORT + 1))
         listener.listen()
@@ -153,7 +153,7 @@ class Host:
             yield client, accepted
 
     def datagrams(self, family: int = 4, **fields: Any) -> tuple[Socket, Socket]:
-        """A service of UDP; return a client that is connected to it, and its server."""
+        """Add a UDP service and return a connected client socket and the server socket."""
         self.serve(SERVER[family], key=ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[family], PORT)), **fields)
         client, server = (self.socket(space, socket.SOCK_DGRAM, family) for space in ("client", "server"))
         server.bind((SERVER[family], PORT))
@@ -161,7 +161,7 @@ class Host:
         return client, server
 
     def socket(self, space: str, kind: int = socket.SOCK_STREAM, family: int = 4) -> Socket:
-        """A socket in a namespace, until the end of the test."""
+        """Create a socket in a namespace. It is closed at the end of the test."""
         with self.stage.inside(space):
             made = socket.socket(KIND[family], kind)
         made.settimeout(self.patience_s)
@@ -169,7 +169,7 @@ class Host:
         return made
 
     def falls_silent(self, client: Socket, server: Socket) -> bool:
-        """Whether the datagrams of a client that never pauses cease to arrive."""
+        """Whether the datagrams of a continuously sending client stop arriving."""
         heard = begun = time.monotonic()
         while time.monotonic() - heard < SILENCE_S:
             if heard - begun > self.patience_s:
@@ -183,7 +183,7 @@ class Host:
 
     @contextlib.contextmanager
     def queue(self, allows: Callable[[bytes], bool] = lambda _: True) -> Iterator[Queue]:
-        """A program in user space decides on every packet to the virtual address."""
+        """Send every packet for the VIP to an NFQUEUE program in user space."""
         self.run("director", *f"iptables-legacy -A INPUT -d {VIRTUAL[4]} -j NFQUEUE".split())
         with self.stage.inside("director"):
             queue = Queue(allows)
@@ -198,33 +198,33 @@ class Host:
         assert done.returncode == 0, (command, done.stderr)
 
     def shell(self, space: str, lines: str) -> None:
-        """Run commands in a namespace, and have the plane notice what they change."""
+        """Run shell commands in a namespace, and make the data plane detect the changes."""
         self.run(space, "sh", "-ec", lines.replace("iptables ", "iptables-legacy "))
         self.follow()
 
     def needs(self, kind: str) -> None:
-        """Skip the test unless the kernel has such interfaces."""
+        """Skip the test unless the kernel supports this interface type."""
         with self.stage.inside("server"), netlink() as ip:
             try:
                 ip.link("add", ifname="tried", kind=kind)
             except NetlinkError as error:
                 if error.code == errno.EOPNOTSUPP:
-                    pytest.skip(f"this kernel has no {kind}")
+                    pytest.skip(f"this kernel does not support {kind} interfaces")
 
     def sent(self, interface: str) -> int:
-        """Return the bytes that have passed the queue of one of the director's interfaces."""
+        """Return the number of bytes that have passed the qdisc of a director interface."""
         with self.stage.inside("director"):
             return int(json.loads(subprocess.check_output(["tc", "-j", "-s", "qdisc", "show", "dev", interface]))[0]["bytes"])
 
     @contextlib.contextmanager
     def rules(self, hook: str, *rules: tuple[str, str]) -> Iterator[None]:
-        """Rules on the director: each as nftables and as iptables have it. The first is used where the kernel has it."""
+        """Install firewall rules on the director. Each is an (nftables, iptables) pair; nftables is used if available."""
         priority = -150 if hook == "prerouting" else 0
         lines = (f"type filter hook {hook} priority {priority}; policy accept;", *(rule for rule, _ in rules))
         try:
             self.run("director", "nft", "-f", "-", text="\n".join(("table ip t {", "chain c {", *lines, "}", "}", "")))
             end = ("nft", "delete", "table", "ip", "t")
-        except AssertionError:  # a kernel without it: user-mode Linux
+        except AssertionError:  # the kernel has no nftables (user-mode Linux)
             table = "mangle" if hook == "prerouting" else "filter"
             for _, rule in rules:
                 self.run("director", *f"iptables-legacy -t {table} -A {hook.upper()} {rule}".split())
@@ -235,12 +235,12 @@ class Host:
         self.follow()
 
     def vpn(self, space: str, near: str, far: str) -> None:
-        """Join director and ``space`` by a device without Ethernet header, as VPNs have it."""
+        """Connect the director and ``space`` by a device without Ethernet headers, like a VPN."""
         ends = []
         for name, address in (("director", near), (space, far)):
             with self.stage.inside(name), netlink() as ip:
                 end = os.open(tun_device(), os.O_RDWR)
-                fcntl.ioctl(end, 0x400454CA, struct.pack("16sH22x", TUN.encode(), 0x1001))  # TUNSETIFF, a tun without header
+                fcntl.ioctl(end, 0x400454CA, struct.pack("16sH22x", TUN.encode(), 0x1001))  # TUNSETIFF with IFF_TUN | IFF_NO_PI
                 ip.addr("add", index=index_of(ip, TUN), address=address, prefixlen=24)
                 bring_up(ip, TUN)
             ends.append(end)
@@ -266,7 +266,7 @@ class Host:
 
 
 def tun_device() -> str:
-    """Return the device file of tun interfaces; a small system has none."""
+    """Return the path of the TUN device file, and create one on a minimal system that has none."""
     if os.path.exists("/dev/net/tun"):
         return "/dev/net/tun"
     subprocess.run(["modprobe", "tun"], check=False)
@@ -275,7 +275,7 @@ def tun_device() -> str:
     return OWN_TUN
 
 
-# -- the hosts ---------------------------------------------------------------------------------------------------------
+# -- scenarios ---------------------------------------------------------------------------------------------------------
 
 
 def banned(host: Host, hook: str) -> None:
@@ -309,7 +309,7 @@ def rate_limit(host: Host) -> None:
 
 
 def queue(host: Host) -> None:
-    """As Suricata and Snort in line: it lets everything pass that is not from one client."""
+    """Like Suricata or Snort in inline mode: the program accepts all packets except those from one client."""
     host.serve()
     with host.queue(lambda packet: packet[12:16] != socket.inet_aton(CLIENT[4])):
         assert host.serves(source=(SECOND_CLIENT, 0))
@@ -349,7 +349,7 @@ def reject(host: Host) -> None:
 
 
 def redirect(host: Host) -> None:
-    """As for a page that says why a client is banned."""
+    """Redirect a banned client to a local port, for example to a page that explains the ban."""
     host.serve()
     host.listen("director", 9000)
     host.shell("director", f"iptables -t nat -A PREROUTING -s {CLIENT[4]} -p tcp --dport {PORT} -j REDIRECT --to-ports 9000")
@@ -370,7 +370,7 @@ def notrack(host: Host) -> None:
 
 
 def red_hat(host: Host) -> None:
-    """As firewalld with one open port, and /usr/lib/sysctl.d/50-redhat.conf."""
+    """Rules like those of firewalld with one open port, and the sysctls of /usr/lib/sysctl.d/50-redhat.conf."""
     for name in ("veth10", "veth12", "lo"):
         host.stage.switch("director", f"ipv4/conf/{name}/rp_filter", 1)
     host.shell(
@@ -389,7 +389,7 @@ def red_hat(host: Host) -> None:
 
 
 def docker(host: Host) -> None:
-    """With a container whose port is published. Its source NAT is nothing to tell of."""
+    """Docker's rules for a container with a published port. Its source NAT must not be reported."""
     host.shell(
         "director",
         """ip link add docker0 type bridge
@@ -410,7 +410,7 @@ def docker(host: Host) -> None:
 
 
 def large_datagrams(host: Host) -> None:
-    """The only datagram of a port arrives, whole. No rule asks for connections, so none has the kernel reassemble."""
+    """A single fragmented datagram arrives intact. No rule uses conntrack, so none makes the kernel reassemble."""
     ends = [host.datagrams(family) for family in (4, 6)]
     host.run("director", "ip6tables-legacy", "-A", "INPUT", "-s", "2001:db8::1", "-j", "DROP")
     with host.rules("input", SOME_RULE):
@@ -431,7 +431,7 @@ def flow_ban(host: Host) -> None:
 
 
 def route_ban(host: Host) -> None:
-    """By DR, where no answer needs the route."""
+    """Ban a client with a blackhole route. The service uses DR, so replies do not need that route."""
     host.stage.share_the_virtual_address()
     host.serve(forwarding=Forwarding.DR)
     assert host.serves(source=(CLIENT[4], 0))
@@ -442,7 +442,7 @@ def route_ban(host: Host) -> None:
 
 
 def refusals(host: Host) -> None:
-    """As with docker or ufw. The service has no server."""
+    """The FORWARD policy is DROP, as with Docker or ufw. The service has no real server."""
     assert host.apply(AddService(ServiceEntry(key=ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT))))) == []
     host.run("director", "iptables-legacy", "-P", "FORWARD", "DROP")
     host.follow()
@@ -456,7 +456,7 @@ def masquerade(host: Host) -> None:
     """The server has no route to its clients."""
     host.serve()
     host.run("server", "ip", "route", "del", "default")
-    with contextlib.suppress(FileNotFoundError):  # only IPVS has it
+    with contextlib.suppress(FileNotFoundError):  # only IPVS has this sysctl
         host.stage.switch("director", "ipv4/vs/conntrack", 1)
     host.run("director", *f"iptables-legacy -t nat -A POSTROUTING -d {SERVER[4]} -j MASQUERADE".split())
     host.follow()
@@ -464,7 +464,7 @@ def masquerade(host: Host) -> None:
 
 
 def vpn_by_routes(host: Host) -> None:
-    """The policy of a VTI is for every address. It concerns no packet here, and none is forwarded by the kernel for it."""
+    """A VTI's policy covers all addresses but matches no packet here, so it must not cause forwarding by the kernel."""
     host.serve()
     policy = "ip xfrm policy add dir out dst 0.0.0.0/0 mark 100 tmpl dst 192.0.2.2 proto esp mode tunnel"
     host.run("director", *policy.split())
@@ -473,11 +473,11 @@ def vpn_by_routes(host: Host) -> None:
 
 
 def new_interfaces(host: Host) -> None:
-    """Client and server send while the plane knows nothing of their interfaces yet."""
+    """Client and server send through new interfaces that the data plane has not detected yet."""
     with host.connection() as (client, server):
         for space, network in (("client", "10.97.0"), ("server", "10.98.0")):
-            host.stage.cable(space, "anew", "director", f"to-{space}")
-            host.stage.address(space, "anew", f"{network}.2", 24)
+            host.stage.cable(space, "added", "director", f"to-{space}")
+            host.stage.address(space, "added", f"{network}.2", 24)
             host.stage.address("director", f"to-{space}", f"{network}.1", 24)
         host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.1".split())
         host.run("server", "ip", "route", "replace", "default", "via", "10.98.0.1")
@@ -510,7 +510,7 @@ def marks_of_tc(host: Host) -> None:
     try:
         with host.stage.inside("director"), netlink() as ip:
             index = index_of(ip, "veth10")
-            with contextlib.suppress(Exception):  # the plane may have added it
+            with contextlib.suppress(Exception):  # the data plane may have added it
                 ip.tc("add", "clsact", index)
             ip.tc("add-filter", "bpf", index, parent=0xFFFFFFF2, prio=1, fd=program, name="m", classid=1, direct_action=True)
         decide(host.serves())
@@ -519,7 +519,7 @@ def marks_of_tc(host: Host) -> None:
 
 
 def tc_ingress(host: Host) -> None:
-    """What comes in is shaped on its way through another interface, as SQM does it."""
+    """Ingress traffic is shaped by redirecting it through an IFB interface, as SQM does."""
     host.needs("ifb")
     host.shell(
         "director",
@@ -555,7 +555,7 @@ def strict_sources(host: Host) -> None:
 
 
 def second_uplink(host: Host, selector: str) -> None:
-    """The main table leads astray; another one leads to the client, for what the rule selects."""
+    """The main table has a wrong route to the client. A policy rule selects another table with the right one."""
     host.serve()
     for command in (
         f"ip route add default via {CLIENT[4]} dev veth10 table 77",
@@ -578,7 +578,7 @@ def mark_rules(host: Host) -> None:
 
 
 def ipsec(host: Host, address: str) -> None:
-    """A policy demands ESP, for which there are no keys: nothing may leave in clear."""
+    """An IPsec policy requires ESP, but there are no keys: no packet may leave unencrypted."""
     host.serve()
     assert host.serves(source=(CLIENT[4], 0))
     policy = f"ip xfrm policy add dir out dst {address} tmpl dst {address} proto esp mode transport"
@@ -610,7 +610,7 @@ def vlan(host: Host) -> None:
             try:
                 ip.link("add", ifname="tagged", kind="vlan", vlan_id=5, link=index_of(ip, name))
             except NetlinkError:
-                pytest.skip("this kernel has no VLANs")
+                pytest.skip("this kernel does not support VLANs")
             ip.addr("add", index=index_of(ip, "tagged"), address=address, prefixlen=24)
             bring_up(ip, "tagged")
     host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.50.0.1".split())
@@ -660,7 +660,7 @@ def vrf(host: Host, *members: str) -> None:
 
 
 def priority_tags(host: Host) -> None:
-    """A datagram in a frame with a tag of VLAN 0; the answer has none."""
+    """Send a datagram in a frame tagged with VLAN 0. The reply is untagged."""
     key = ServiceKey(Protocol.UDP, Endpoint(VIRTUAL[4], PORT))
     host.serve(key=key)
     with host.stage.inside("server"):
@@ -709,13 +709,13 @@ def macvlan(host: Host) -> None:
 
 
 def other_programs(host: Host) -> None:
-    """An agent's program that lets every packet pass, which ends the line, and was there first."""
+    """Another agent's TC program was attached first. It returns TC_ACT_OK for every packet, which ends the chain."""
     program = passing_program()
     try:
         with host.stage.inside("director"):
             link = syscall.link_create(program, socket.if_nametoindex("veth10"), 46)
     except OSError:
-        pytest.skip("before Linux 6.6 no program is first")
+        pytest.skip("TCX requires Linux 6.6")
     finally:
         os.close(program)
     host.serve()
@@ -748,7 +748,7 @@ def own_server_secondary(host: Host) -> None:
 
 
 def own_server_ipv6(host: Host) -> None:
-    """VRRP listens for others who claim its address."""
+    """The VRRP process is listening for address conflicts on the VIP."""
     listener, client = (host.socket(space, family=6) for space in ("director", "client"))
     listener.bind((DIRECTOR[6], 9000))
     listener.listen()
@@ -790,7 +790,7 @@ def narrow_servers(host: Host) -> None:
 
 
 def narrow_clients(host: Host) -> None:
-    """The client announces segments for an MTU of 1500: the server has to be told."""
+    """The client announces an MSS for an MTU of 1500, so the server must receive an ICMP error."""
     host.shell("director", "ip link set veth10 mtu 1400")
     with host.connection() as (client, server):
         assert carries(server, client)
@@ -863,11 +863,11 @@ FURTHER_HOSTS: Final[dict[str, Callable[[Host], None]]] = {
     "own-server-tcpdump": lambda host: own_server_overheard(host, ALL_FRAMES),
     "own-server-dhcp": lambda host: own_server_overheard(host, IPV4_FRAMES),
 }
-"""Those of the full size."""
+"""Setups that run only in the full test suite."""
 
 
 class HostSuite:
-    """A plane's test class names the plane, and defines the fixture ``host``."""
+    """Base class. A subclass sets ``plane`` to the name of its data plane and defines the fixture ``host``."""
 
     plane = ""
 
@@ -880,7 +880,7 @@ class HostSuite:
     @pytest.mark.parametrize(
         "feature", [pytest.param(row, id=row.key, marks=[pytest.mark.full] * (row.key in FURTHER_HOSTS)) for row in FEATURES]
     )
-    def test_a_host_with(self, host: Host, feature: Feature) -> None:
+    def test_host_feature_support_matches_the_compatibility_table(self, host: Host, feature: Feature) -> None:
         build = (HOSTS | FURTHER_HOSTS)[feature.key]
         lacks = getattr(feature, self.plane) is Way.LACKS or (self.plane == "ebpf" and feature.filters and why_unfiltered())
         if not lacks:

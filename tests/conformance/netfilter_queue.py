@@ -1,4 +1,4 @@
-"""The other end of ``-j NFQUEUE``, as an intrusion prevention system is one (linux/netfilter/nfnetlink_queue.h)."""
+"""The user-space end of ``-j NFQUEUE``, like an intrusion prevention system (linux/netfilter/nfnetlink_queue.h)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ _REQUEST: Final = 1
 
 
 class Queue:
-    """Queue 0 of this network namespace. It lets pass what ``allows`` says, and holds everything while ``flowing`` is clear."""
+    """Queue 0 of this network namespace. It accepts packets that ``allows`` approves, and holds all while ``flowing`` is
+    clear.
+    """
 
     def __init__(self, allows: Callable[[bytes], bool] = lambda _: True) -> None:
         self._allows, self._ending = allows, threading.Event()

@@ -1,4 +1,4 @@
-"""Clients of a packet plane: real connections from one namespace to another, through the plane's namespace."""
+"""Clients of a packet-forwarding data plane: real connections between two namespaces, through the director's namespace."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.planes.proxy.rig import read_line
 
 
 class PacketLink:
-    """A client's real connection, or how it failed."""
+    """A real client connection, or the way in which it failed."""
 
     def __init__(self, adapter: PacketAdapter, key: ServiceKey, client: str) -> None:
         self._adapter, self._key = adapter, key
@@ -55,24 +55,24 @@ class PacketLink:
         self.socket.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
-        """Close it, and make the plane forget it, which otherwise happens two minutes later."""
+        """Close the connection and remove its entry from the data plane, where it would otherwise stay for two minutes."""
         self.socket.close()
         self._adapter.servers.release()
         self._adapter.forget(self.local)
 
 
 class PacketAdapter:
-    """Real time, real packets; a plane adds how operations are applied and how connections are forgotten."""
+    """Adapter with real time and real packets. A subclass implements applying operations and removing connections."""
 
     carries_bytes = True
     counts_headers = True
     turned_away = REFUSED
-    any_port_refusal = "a service of every port needs persistence"
+    any_port_refusal = "wildcard-port services require persistence"
     lacks: ClassVar[dict[Lack, str]] = {}
     _ports: ClassVar[Iterator[int]] = count(1001)
-    """Each port is used once: the kernel keeps a deleted server, which would return with its counters."""
+    """Each port is used once, because the kernel keeps a deleted server and would restore it with its counters."""
     client_ports: ClassVar[Iterator[int]] = cycle(range(10_000, 32_000))
-    """Ports are reused late: a server that still has a connection from one would answer that instead of the new one."""
+    """Ports are reused as late as possible: a server may still have an old connection from a port and reply on that one."""
 
     def __init__(self, network: Network, servers: Servers) -> None:
         self.network, self.servers = network, servers
@@ -88,7 +88,7 @@ class PacketAdapter:
         return f"10.7.{network}.{host}"
 
     def forget(self, client: Endpoint) -> None:
-        """Make the plane forget a client's connections; returns when it has."""
+        """Remove a client's connections from the data plane, and wait until they are gone."""
         raise NotImplementedError
 
     def connect(self, key: ServiceKey, client: str) -> Link:

@@ -1,8 +1,8 @@
-"""The three scenarios of the kernel's own test of IPVS (tools/testing/selftests/net/netfilter/ipvs.sh), for every packet plane,
-with and without forwarding.
+"""The three scenarios of the kernel's IPVS selftest (tools/testing/selftests/net/netfilter/ipvs.sh), for every packet-forwarding
+data plane, with and without IP forwarding.
 
-A client and a server share a LAN, and server and director share another. The director has the virtual address, and with DR and
-TUN the server has it too. With DR and TUN replies go straight to the client, with NAT through the director.
+The client and the server share one LAN, and the server and the director share another. The director has the VIP; with DR and TUN
+the server has it too. With DR and TUN, replies go directly to the client. With NAT they go through the director.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ LENGTH = {4: 24, 6: 64}
 KIND = {4: socket.AF_INET, 6: socket.AF_INET6}
 NO_ANSWER_S = 1.5
 ANSWER_S = 30.0
-"""An emulated machine that shares its processor may lose a packet while it resolves a neighbour; TCP sends it again."""
+"""An emulated host that shares its CPU may lose a packet during neighbour resolution; TCP retransmits it."""
 
 
 class Stage:
-    """Namespaces ``client``, ``director`` and ``server``, addresses of both families, and the switches of the scenarios."""
+    """The namespaces ``client``, ``director`` and ``server``, with IPv4 and IPv6 addresses and the scenarios' sysctls."""
 
     def __init__(self) -> None:
         self._spaces = NetworkNamespaces()
@@ -94,12 +94,12 @@ class Stage:
             Path(f"/proc/sys/net/{name}").write_text(str(value))
 
     def forward(self, on: int) -> None:
-        """Switch forwarding of both families on the director."""
+        """Turn IPv4 and IPv6 forwarding on or off on the director."""
         self.switch("director", "ipv4/ip_forward", on)
         self.switch("director", "ipv6/conf/all/forwarding", on)
 
     def share_the_virtual_address(self) -> None:
-        """Give the server the virtual address, without ARP for it on the LAN."""
+        """Add the VIP to the server, which does not answer ARP requests for it on the LAN."""
         for name, value in (("arp_ignore", 1), ("arp_announce", 2), ("rp_filter", 0)):
             self.switch("server", f"ipv4/conf/all/{name}", value)
         for interface in ("veth20", "veth21"):
@@ -116,7 +116,7 @@ class Stage:
 
     @contextlib.contextmanager
     def unwrapping(self) -> Iterator[None]:
-        """Unwrap IPIP on the server in user space: not every kernel has the tunnel device."""
+        """Decapsulate IPIP on the server in user space, because not every kernel has the tunnel device."""
         with self.inside("server"):
             outer = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IPIP)
             inner = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
@@ -136,9 +136,9 @@ class Stage:
             inner.close()
 
     def send(self, family: int, limit_s: float = ANSWER_S) -> bytes:
-        """Send a client's data to the virtual service and return what the server reads.
+        """Send data from the client to the virtual service and return the bytes that the server reads.
 
-        ``TimeoutError`` without a connection within ``limit_s``.
+        Raise ``TimeoutError`` if no connection is established within ``limit_s``.
         """
         with self.inside("server"):
             listener = socket.socket(KIND[family])
@@ -162,10 +162,10 @@ class Stage:
 
 
 class SelftestSuite:
-    """A plane's test class defines the fixture ``apply``, which changes its table in the stage's director."""
+    """Base class. A subclass defines the fixture ``apply``, which changes the data plane's table on the director."""
 
     nat_needs_forwarding = False
-    """Whether the kernel has to forward servers' answers."""
+    """Whether the servers' replies require IP forwarding in the kernel."""
 
     @pytest.fixture
     def stage(self) -> Iterator[Stage]:

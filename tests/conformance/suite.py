@@ -1,6 +1,6 @@
-"""The conformance suite of data planes: picks, persistence, thresholds, draining, counters, refusals.
+"""The conformance suite for data planes: scheduling, persistence, thresholds, draining, counters and rejections.
 
-An ``Adapter`` connects a plane to it. The expected sequences were recorded from the kernel's IPVS.
+An ``Adapter`` connects a data plane to the suite. The expected sequences were recorded from the kernel's IPVS.
 """
 
 from __future__ import annotations
@@ -52,39 +52,39 @@ class Link(Protocol):
     server: str
 
     def alive(self) -> bool:
-        """Whether bytes still go to the server and back."""
+        """Whether bytes still reach the server and are echoed."""
 
     def was_reset(self) -> bool:
-        """Whether the other side has reset it."""
+        """Whether the peer has reset the connection."""
 
     def finish(self) -> None:
-        """Half-close: the server may go on sending."""
+        """Half-close the connection. The server may continue to send."""
 
     def close(self) -> None:
-        """Close it; returns when the plane has counted it out."""
+        """Close the connection and wait until the data plane no longer counts it."""
 
 
 class Lack(enum.Enum):
-    """A feature that a plane may lack."""
+    """A feature that a data plane may not support."""
 
-    REFUSAL_COUNTS = "a count of refusals"
-    OVERLOAD_FLAG = "a report of a server's overload, and thresholds that take effect at once"
-    BRIEF_TEMPLATES = "a way to end a connection without changing the lifetime of its template"
-    FORGETTING = "removal of templates when persistence is turned off"
-    SPARING = "a choice whether a removed server keeps its connections"
+    REFUSAL_COUNTS = "counting rejected connections"
+    OVERLOAD_FLAG = "reporting overload and applying thresholds immediately"
+    BRIEF_TEMPLATES = "ending a connection without changing the lifetime of its template"
+    FORGETTING = "removing templates when persistence is turned off"
+    SPARING = "keeping the connections of selected removed servers"
 
 
 class Adapter(Protocol):
-    """How the suite drives a plane. Servers are called A, B, C … and exist already."""
+    """The interface through which the suite controls a data plane. The servers A, B, C … already exist."""
 
     carries_bytes: bool
     counts_headers: bool
     """Whether packet headers are included in byte counts, as in IPVS."""
     turned_away: str
-    """What a client gets when no server of the service can take it: ``REFUSED`` or ``RESET``."""
+    """The result for a client when no server of the service is available: ``REFUSED`` or ``RESET``."""
     any_port_refusal: str
     lacks: dict[Lack, str]
-    """Features of the suite that this plane lacks, and why."""
+    """The features that this data plane does not support, each with the reason."""
 
     def key(self, protocol: Transport = TCP) -> ServiceKey:
         """Return an unused address and port for a service."""
@@ -93,22 +93,22 @@ class Adapter(Protocol):
         """Return the endpoint of server ``name``."""
 
     def client(self, network: int, host: int) -> str:
-        """A client's address; equal ``network`` means the same /24."""
+        """Return a client address. Addresses with the same ``network`` are in the same /24."""
 
     def apply(self, *operations: Operation, spared: Spared | None = None) -> list[Refused]:
-        """Apply operations to the plane."""
+        """Apply operations to the data plane."""
 
     def observe(self) -> list[ServiceState]:
-        """Return the plane's table."""
+        """Return the table of the data plane."""
 
     def connections(self) -> list[Connection]:
-        """Return the plane's connections."""
+        """Return the connections of the data plane."""
 
     def trace(self, flow: Flow) -> Trace:
-        """Return what the plane says of a connection that is not there yet."""
+        """Return the data plane's prediction for a connection that does not exist yet."""
 
     def set_sysctls(self, *wanted: Sysctl) -> None:
-        """Set these, and reset the others."""
+        """Set these sysctls and reset all others."""
 
     def connect(self, key: ServiceKey, client: str) -> Link:
         """Connect, and wait until a server has answered or the connection has failed."""
@@ -117,14 +117,14 @@ class Adapter(Protocol):
         """Send ``size`` bytes and read the echo; return the bytes that the server sent on this connection."""
 
     def elapse(self, seconds: float) -> None:
-        """Wait, or advance the plane's clock."""
+        """Wait, or advance the clock of the data plane."""
 
     def settle(self) -> None:
         """Wait until the counters are up to date."""
 
 
 def source_hash(client: str, servers: list[tuple[str, int]]) -> str:
-    """Return the server of ``client`` by the kernel's sh, computed from its description. ``servers`` are in the order added."""
+    """Return the server that the kernel's sh scheduler selects, computed independently. ``servers`` are in the order added."""
     newest_first = servers[::-1]
     buckets: list[str] = []
     while len(buckets) < 256:
@@ -152,7 +152,7 @@ PICKS = [
 
 
 class PlaneSuite:
-    """The suite. A plane's test class inherits it and has a fixture ``plane`` that returns an ``Adapter``."""
+    """Base class. A subclass defines the fixture ``plane``, which returns an ``Adapter``."""
 
     def make(
         self,
@@ -204,20 +204,20 @@ class PlaneSuite:
         return "".join(link.server for link in links)
 
     def need(self, plane: Adapter, feature: Lack) -> None:
-        """Skip with the reason where the plane lacks a feature."""
+        """Skip the test, with the reason, if the data plane does not support a feature."""
         if feature in plane.lacks:
-            pytest.skip(f"it lacks {feature.value}: {plane.lacks[feature]}")
+            pytest.skip(f"the data plane does not support {feature.value}: {plane.lacks[feature]}")
 
     def until(self, check: Callable[[], bool], what: str) -> None:
         ends = time.monotonic() + 5
         while not check():
-            assert time.monotonic() < ends, f"not in time: {what}"
+            assert time.monotonic() < ends, f"timed out waiting until {what}"
             time.sleep(0.005)
 
-    # -- picks -------------------------------------------------------------------------------------------------
+    # -- scheduling --------------------------------------------------------------------------------------------
 
     @pytest.mark.parametrize(("scheduler", "weights", "expected"), PICKS)
-    def test_servers_added_as_A_B_C_are_picked_as_the_kernel_picks_them(
+    def test_scheduler_order_matches_the_kernel(
         self, plane: Adapter, scheduler: str, weights: tuple[int, ...], expected: str
     ) -> None:
         key = self.make(plane, tuple(zip("ABC", weights, strict=True)), scheduler=scheduler)
@@ -226,7 +226,7 @@ class PlaneSuite:
 
     @pytest.mark.parametrize("persistence", [0, 60])
     @pytest.mark.parametrize("scheduler", ["rr", "wrr", "lc", "wlc", "sed", "nq", "fo", "ovf", "sh", "mh"])
-    def test_a_connection_goes_where_a_trace_says(self, plane: Adapter, scheduler: str, persistence: int) -> None:
+    def test_trace_predicts_the_selected_server(self, plane: Adapter, scheduler: str, persistence: int) -> None:
         key = self.make(plane, (("A", 2), ("B", 3), ("C", 4)), scheduler=scheduler, persistence=persistence)
         for number in range(12):
             client = plane.client(0, 1 + number % 9)
@@ -236,31 +236,31 @@ class PlaneSuite:
             server = plane.connect(key, client).server
             assert plane.endpoint(server) in ((found.server,) if found.server else found.candidates)
 
-    def test_a_trace_says_why_a_connection_gets_no_server(self, plane: Adapter) -> None:
+    def test_trace_reports_why_no_server_is_selected(self, plane: Adapter) -> None:
         key = self.make(plane, (("A", 0),))
         flow = Flow(Endpoint(plane.client(0, 1)), key.endpoint)
         assert plane.trace(flow) == Trace(by=Traced.NO_SERVER, service=key)
         assert plane.apply(DeleteService(key)) == []
         assert plane.trace(flow) == Trace(by=Traced.NO_SERVICE)
 
-    def test_wlc_counts_datagram_sessions_as_inactive_like_the_kernel(self, plane: Adapter) -> None:
+    def test_wlc_counts_udp_flows_as_inactive_like_the_kernel(self, plane: Adapter) -> None:
         key = self.make(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="wlc", protocol=UDP)
         assert self.names(self.open(plane, key, 12)) == "CBACBCCBACBC"
         assert self.server(plane, key, "C").active == 0
         assert self.server(plane, key, "C").inactive == 6
 
-    def test_rr_gives_datagram_clients_their_turns(self, plane: Adapter) -> None:
+    def test_rr_rotates_udp_clients(self, plane: Adapter) -> None:
         key = self.make(plane, protocol=UDP)
         assert self.names(self.open(plane, key, 6)) == "CBACBA"
 
-    def test_lc_fills_the_gap_that_a_closed_connection_leaves(self, plane: Adapter) -> None:
+    def test_lc_prefers_the_server_whose_connections_closed(self, plane: Adapter) -> None:
         key = self.make(plane, scheduler="lc")
         links = self.open(plane, key, 6)
         links[1].close()
         links[4].close()
         assert self.names(self.open(plane, key, 3)) == "BBC"
 
-    def test_sh_sends_every_client_where_the_kernel_does(self, plane: Adapter) -> None:
+    def test_sh_matches_the_kernel_for_every_client(self, plane: Adapter) -> None:
         servers = [("A", 1), ("B", 2), ("C", 3)]
         key = self.make(plane, tuple(servers), scheduler="sh")
         clients = [plane.client(i * 7 % 250, 1 + i * 37 % 250) for i in range(24)]
@@ -268,7 +268,7 @@ class PlaneSuite:
         assert set(expected) == {"A", "B", "C"}
         assert [plane.connect(key, client).server for client in clients] == expected
 
-    def test_sh_refuses_the_clients_of_a_quiesced_server_and_with_fallback_sends_them_elsewhere(self, plane: Adapter) -> None:
+    def test_sh_rejects_clients_of_a_quiesced_server_unless_fallback_is_set(self, plane: Adapter) -> None:
         servers = [("A", 0), ("B", 1)]
         clients = [plane.client(1, 1 + i) for i in range(40)]
         unlucky = next(c for c in clients if source_hash(c, servers) == "A")
@@ -277,7 +277,7 @@ class PlaneSuite:
         falling_back = self.make(plane, tuple(servers), scheduler="sh", flags=("sh-fallback",))
         assert plane.connect(falling_back, unlucky).server == "B"
 
-    def test_sh_port_spreads_one_client_over_servers_and_without_it_the_client_stays(self, plane: Adapter) -> None:
+    def test_sh_spreads_one_client_over_servers_only_with_sh_port(self, plane: Adapter) -> None:
         client = plane.client(3, 3)
         with_port = self.make(plane, scheduler="sh", flags=("sh-port",))
         assert len(set(self.names(self.open(plane, with_port, 24, client)))) > 1
@@ -288,25 +288,25 @@ class PlaneSuite:
         key = self.make(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="nonesuch")
         assert self.names(self.open(plane, key, 6)) == "CBACBC"
 
-    def test_rr_goes_on_from_the_predecessor_of_a_removed_server(self, plane: Adapter) -> None:
+    def test_rr_continues_from_the_predecessor_of_a_removed_server(self, plane: Adapter) -> None:
         key = self.make(plane, "ABCD")
         assert self.names(self.open(plane, key, 2)) == "DC"
         assert plane.apply(DeleteServer(key, plane.endpoint("C"))) == []
         assert self.names(self.open(plane, key, 4)) == "BADB"
 
-    def test_a_server_that_is_removed_and_added_again_stands_first(self, plane: Adapter) -> None:
+    def test_re_added_server_is_first_in_the_list(self, plane: Adapter) -> None:
         key = self.make(plane, scheduler="lc")
         entry = ServerEntry(endpoint=plane.endpoint("A"))
         assert plane.apply(DeleteServer(key, entry.endpoint), AddServer(key, entry)) == []
         assert self.names(self.open(plane, key, 3)) == "ACB"
 
-    # -- refusal -----------------------------------------------------------------------------------------------
+    # -- rejections --------------------------------------------------------------------------------------------
 
-    def test_a_service_without_servers_refuses(self, plane: Adapter) -> None:
+    def test_service_without_servers_refuses_connections(self, plane: Adapter) -> None:
         key = self.make(plane, "")
         assert plane.connect(key, plane.client(0, 1)).server == REFUSED
 
-    def test_a_service_that_lost_its_last_server_refuses_and_accepts_when_one_comes(self, plane: Adapter) -> None:
+    def test_service_refuses_without_servers_and_accepts_once_one_is_added(self, plane: Adapter) -> None:
         key = self.make(plane, "A")
         assert plane.connect(key, plane.client(0, 1)).server == "A"
         assert plane.apply(DeleteServer(key, plane.endpoint("A"))) == []
@@ -322,7 +322,7 @@ class PlaneSuite:
         assert plane.connect(key, plane.client(0, 1)).server == REFUSED
         self.until(lambda: plane.connections() == [], "no connection is left")
 
-    def test_a_service_of_servers_of_weight_0_refuses_clients_and_counts_them(self, plane: Adapter) -> None:
+    def test_service_with_only_weight_0_servers_rejects_and_counts_clients(self, plane: Adapter) -> None:
         key = self.make(plane, (("A", 0), ("B", 0)))
         assert [link.server for link in self.open(plane, key, 3)] == [plane.turned_away] * 3
         self.need(plane, Lack.REFUSAL_COUNTS)
@@ -341,7 +341,7 @@ class PlaneSuite:
         self.edit(plane, key, "B", weight=1)
         assert "B" in self.names(self.open(plane, key, 2))
 
-    def test_a_client_with_a_template_leaves_a_server_of_weight_0(self, plane: Adapter) -> None:
+    def test_persistent_client_moves_off_a_weight_0_server(self, plane: Adapter) -> None:
         key = self.make(plane, "AB", persistence=60)
         old, new = plane.client(0, 1), plane.client(0, 2)
         assert plane.connect(key, old).server == "B"
@@ -351,7 +351,7 @@ class PlaneSuite:
         assert self.names(self.open(plane, key, 3, new)) == "AAA"
         plane.set_sysctls()
 
-    def test_connections_of_a_removed_server_are_reset_and_others_live(self, plane: Adapter) -> None:
+    def test_removing_a_server_resets_only_its_connections(self, plane: Adapter) -> None:
         key = self.make(plane, "AB")
         links = self.open(plane, key, 4)
         assert self.names(links) == "BABA"
@@ -360,7 +360,7 @@ class PlaneSuite:
         assert [link.alive() for link in links[1::2]] == [True, True]
         assert self.names(self.open(plane, key, 2)) == "AA"
 
-    def test_a_spared_server_keeps_its_connections_until_it_is_back_or_given_up(self, plane: Adapter) -> None:
+    def test_retained_server_keeps_its_connections_until_re_added_or_released(self, plane: Adapter) -> None:
         self.need(plane, Lack.SPARING)
         key = self.make(plane, "ABC", persistence=60)
         clients = [plane.client(0, number) for number in (1, 2)]
@@ -381,30 +381,30 @@ class PlaneSuite:
         assert plane.apply(DeleteServer(key, plane.endpoint("B"))) == []
         assert self.names(self.open(plane, key, 2, client)) == "AA"
 
-    def test_datagram_sessions_of_a_removed_server_move_at_once(self, plane: Adapter) -> None:
+    def test_udp_flows_of_a_removed_server_move_immediately(self, plane: Adapter) -> None:
         key = self.make(plane, "AB", protocol=UDP)
         links = self.open(plane, key, 2)
         assert self.names(links) == "BA"
         assert plane.apply(DeleteServer(key, plane.endpoint("B", UDP))) == []
         assert links[1].alive()
-        self.until(lambda: {c.server for c in plane.connections()} == {plane.endpoint("A", UDP)}, "A has all")
+        self.until(lambda: {c.server for c in plane.connections()} == {plane.endpoint("A", UDP)}, "all flows use A")
 
     # -- persistence -------------------------------------------------------------------------------------------
 
-    def test_a_client_stays_with_its_server_and_another_gets_the_next(self, plane: Adapter) -> None:
+    def test_persistence_keeps_each_client_on_its_server(self, plane: Adapter) -> None:
         key = self.make(plane, persistence=60)
         first, second = plane.client(0, 1), plane.client(0, 2)
         assert self.names(self.open(plane, key, 3, first)) == "CCC"
         assert self.names(self.open(plane, key, 3, second)) == "BBB"
         assert plane.connect(key, first).server == "C"
 
-    def test_clients_of_one_network_share_a_server_where_the_granularity_says_so(self, plane: Adapter) -> None:
+    def test_persistence_granularity_groups_clients_by_network(self, plane: Adapter) -> None:
         key = self.make(plane, persistence=60, granularity=24)
         picks = [plane.connect(key, plane.client(n, h)).server for n, h in ((0, 1), (0, 200), (1, 1), (1, 77), (2, 9), (0, 3))]
         assert picks == ["C", "C", "B", "B", "A", "C"]
         assert [self.server(plane, key, name).persistent for name in "ABC"] == [1, 1, 1]
 
-    def test_a_template_expires_after_its_time_out(self, plane: Adapter) -> None:
+    def test_template_expires_after_its_timeout(self, plane: Adapter) -> None:
         self.need(plane, Lack.BRIEF_TEMPLATES)
         key = self.make(plane, persistence=1)
         client = plane.client(0, 1)
@@ -423,7 +423,7 @@ class PlaneSuite:
         plane.elapse(1.05)
         assert plane.connect(key, client).server == "C"
 
-    def test_a_new_connection_restarts_the_time_out_of_the_template(self, plane: Adapter) -> None:
+    def test_new_connection_restarts_the_template_timeout(self, plane: Adapter) -> None:
         self.need(plane, Lack.BRIEF_TEMPLATES)
         key = self.make(plane, persistence=1)
         client = plane.client(0, 1)
@@ -447,7 +447,7 @@ class PlaneSuite:
         link.close()
         assert [c.state for c in plane.connections()] == ["ASSURED"]
 
-    def test_persistence_holds_datagram_clients_too(self, plane: Adapter) -> None:
+    def test_persistence_applies_to_udp_clients(self, plane: Adapter) -> None:
         key = self.make(plane, protocol=UDP, persistence=60)
         client = plane.client(0, 1)
         assert self.names(self.open(plane, key, 3, client)) == "CCC"
@@ -475,7 +475,7 @@ class PlaneSuite:
         links.pop(0).close()
         assert plane.connect(key, plane.client(9, 1)).server == "A"
 
-    def test_without_a_lower_threshold_three_quarters_of_the_upper_one_count(self, plane: Adapter) -> None:
+    def test_lower_threshold_defaults_to_three_quarters_of_the_upper(self, plane: Adapter) -> None:
         key = self.make(plane, "A", upper=8)
         links = self.open(plane, key, 9)
         assert [link.server for link in links] == ["A"] * 8 + [plane.turned_away]
@@ -502,7 +502,7 @@ class PlaneSuite:
         self.edit(plane, key, "A", upper_threshold=3)
         assert plane.connect(key, plane.client(9, 1)).server == plane.turned_away
         self.edit(plane, key, "A", upper_threshold=4)
-        assert self.server(plane, key, "A").overloaded  # 3 held are not below 4 - 4 // 4
+        assert self.server(plane, key, "A").overloaded  # 3 connections are not below 4 - 4 // 4
         self.edit(plane, key, "A", upper_threshold=5)
         assert not self.server(plane, key, "A").overloaded
         self.edit(plane, key, "A", upper_threshold=3)
@@ -511,7 +511,7 @@ class PlaneSuite:
 
     # -- counters ----------------------------------------------------------------------------------------------
 
-    def test_connections_are_counted_active_then_inactive_at_half_close_then_not_at_all(self, plane: Adapter) -> None:
+    def test_connection_is_active_then_inactive_at_half_close_then_uncounted(self, plane: Adapter) -> None:
         key = self.make(plane, "AB")
         links = self.open(plane, key, 4)
         plane.settle()
@@ -519,7 +519,7 @@ class PlaneSuite:
         assert before == [(2, 0, 2), (2, 0, 2)]
         assert self.service(plane, key).traffic.connections == 4
         links[0].finish()
-        self.until(lambda: self.server(plane, key, "B").inactive == 1, "one inactive connection")
+        self.until(lambda: self.server(plane, key, "B").inactive == 1, "one connection is inactive")
         assert self.server(plane, key, "B").active == 1
         for link in links:
             link.close()
@@ -528,13 +528,13 @@ class PlaneSuite:
 
     def test_bytes_are_counted_both_ways_while_the_connection_is_open(self, plane: Adapter) -> None:
         if not plane.carries_bytes:
-            pytest.skip("this plane carries no bytes")
+            pytest.skip("this data plane does not transfer data")
         key = self.make(plane, "AB")
         links = self.open(plane, key, 2)
         sent_back = plane.send_many(links[0], 300_000)
         plane.settle()
         time.sleep(0.1)  # the last acknowledgement is delayed
-        seen = self.service(plane, key)  # one observation, so that the counters are consistent
+        seen = self.service(plane, key)  # a single observation, so that the counters are consistent
         held = {server.server.endpoint: server.traffic for server in seen.servers}
         traffic, idle = (held[plane.endpoint(link.server)] for link in links)
         if plane.counts_headers:
@@ -549,7 +549,7 @@ class PlaneSuite:
         after = self.server(plane, key, links[0].server).traffic
         assert after.bytes_out - traffic.bytes_out <= (500 if plane.counts_headers else 0)  # closing packets have headers too
 
-    def test_every_connection_is_listed_with_its_ends(self, plane: Adapter) -> None:
+    def test_every_connection_is_listed_with_its_endpoints(self, plane: Adapter) -> None:
         key = self.make(plane, "AB")
         clients = [plane.client(0, 1), plane.client(0, 2)]
         for client in clients:
@@ -563,7 +563,7 @@ class PlaneSuite:
 
     # -- editing -----------------------------------------------------------------------------------------------
 
-    def test_a_new_weight_counts_for_the_next_connection_and_moves_none(self, plane: Adapter) -> None:
+    def test_new_weight_applies_to_new_connections_only(self, plane: Adapter) -> None:
         key = self.make(plane, "AB", scheduler="wlc")
         old = self.open(plane, key, 2)
         self.edit(plane, key, "A", weight=10)
@@ -571,7 +571,7 @@ class PlaneSuite:
         assert [link.alive() for link in old] == [True, True]
         assert [s.server.endpoint for s in self.service(plane, key).servers] == [plane.endpoint("A"), plane.endpoint("B")]
 
-    def test_a_new_scheduler_takes_over_with_connections_in_place(self, plane: Adapter) -> None:
+    def test_changing_the_scheduler_keeps_connections(self, plane: Adapter) -> None:
         key = self.make(plane, "AB", scheduler="rr")
         old = self.open(plane, key, 1)
         assert plane.apply(EditService(ServiceEntry(key=key, scheduler="lc"))) == []
@@ -579,7 +579,7 @@ class PlaneSuite:
         assert old[0].alive()
         assert self.service(plane, key).service.scheduler == "lc"
 
-    def test_wrr_does_not_restart_its_cycle_when_a_weight_is_edited_to_itself(self, plane: Adapter) -> None:
+    def test_wrr_does_not_restart_its_cycle_when_a_weight_is_set_to_the_same_value(self, plane: Adapter) -> None:
         key = self.make(plane, (("A", 1), ("B", 2), ("C", 3)), scheduler="wrr")
         assert self.names(self.open(plane, key, 4)) == "CBAC"
         self.edit(plane, key, "B", weight=2)
@@ -634,13 +634,13 @@ class PlaneSuite:
     def told(self, refused: list[Refused]) -> list[tuple[Operation, str]]:
         return [(each.operation, str(each.reason)) for each in refused]
 
-    def test_an_sctp_service_is_there_or_refused_with_its_reason(self, plane: Adapter) -> None:
+    def test_sctp_service_is_added_or_rejected_with_a_reason(self, plane: Adapter) -> None:
         key = ServiceKey(Transport.SCTP, plane.key().endpoint)
         refused = [reason for _, reason in self.told(plane.apply(AddService(ServiceEntry(key=key))))]
         is_there = key in [state.service.key for state in plane.observe()]
-        assert (refused, is_there) in (([], True), (["an SCTP service needs plane ipvs"], False))
+        assert (refused, is_there) in (([], True), (["SCTP services require the ipvs data plane"], False))
 
-    def test_impossible_operations_are_refused_with_their_reason_and_the_others_are_applied(self, plane: Adapter) -> None:
+    def test_invalid_operations_are_rejected_with_a_reason_and_the_rest_applied(self, plane: Adapter) -> None:
         key, absent = self.make(plane, "A"), plane.key()
         here, there = ServerEntry(endpoint=plane.endpoint("A")), ServerEntry(endpoint=plane.endpoint("B"))
         before = self.service(plane, key)

@@ -1,4 +1,4 @@
-"""The eBPF plane, with real packets between namespaces, keeps the rules of every plane."""
+"""The conformance suite on the eBPF data plane, with real packets between namespaces."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ Result = TypeVar("Result")
 
 
 class EbpfAdapter(PacketAdapter):
-    """The plane of ``tests.ebpf.rig``."""
+    """Adapter for the data plane of ``tests.ebpf.rig``."""
 
     def __init__(self, network: Network, plane: Plane, servers: Servers) -> None:
         super().__init__(network, servers)
@@ -76,7 +76,7 @@ def loaded(network: Network) -> Iterator[Plane]:
 
 
 class TestEbpfPlane(PlaneSuite):
-    """The suite on the kernel's own packets."""
+    """The suite with packets that the kernel's network stack generates."""
 
     @pytest.fixture
     def plane(self, network: Network, loaded: Plane, servers: Servers) -> Iterator[EbpfAdapter]:
@@ -91,10 +91,10 @@ class TestEbpfPlane(PlaneSuite):
 
 
 class Director:
-    """A plane in the director of a stage."""
+    """A data plane in the director namespace of a test network."""
 
     def __init__(self, stage: Stage, path: Path | None = None) -> None:
-        """A given ``path`` has programs that are loaded already."""
+        """If ``path`` is given, reuse the programs that are already loaded there."""
         self._stage = stage
         if path is None:
             path = ROOT / "relevo" / f"selftest-{os.getpid()}"
@@ -110,12 +110,12 @@ class Director:
         return self.run(lambda: self.plane.apply(operations))
 
     def lo_forwards(self) -> list[str]:
-        """The switches of ``lo``, IPv4's first."""
+        """Return the IPv4 and the IPv6 forwarding sysctl of ``lo``."""
         with self._stage.inside("director"):
             return [Path(f"/proc/sys/net/ipv{family}/conf/lo/forwarding").read_text().strip() for family in (4, 6)]
 
     def events(self) -> list[str]:
-        """What has been told since the last call, if something is lost by it."""
+        """Return the texts of the problem events since the last call."""
         return [notice.text for notice in self.plane.events() if notice.about]
 
 
@@ -129,7 +129,7 @@ def loaded_programs() -> Iterator[Path]:
 
 @pytest.mark.usefixtures("ebpf")
 class TestEbpfHosts(HostSuite):
-    """Hosts as people have them."""
+    """The common host setups."""
 
     plane = "ebpf"
 
@@ -146,7 +146,7 @@ class TestEbpfHosts(HostSuite):
 
 @pytest.mark.usefixtures("ebpf")
 class TestEbpfSelftest(SelftestSuite):
-    """The kernel's scenarios; this plane needs no forwarding for any of them."""
+    """The kernel's selftest scenarios. This data plane needs IP forwarding for none of them."""
 
     @pytest.fixture
     def director(self, stage: Stage) -> Iterator[Director]:
@@ -159,7 +159,7 @@ class TestEbpfSelftest(SelftestSuite):
         return director.apply
 
     @pytest.mark.parametrize("forwarding", [0, 1])
-    def test_lo_forwards_for_the_families_in_use_and_as_before_afterwards(
+    def test_lo_forwarding_is_enabled_for_families_in_use_and_restored(
         self, stage: Stage, director: Director, forwarding: int
     ) -> None:
         before = [str(forwarding)] * 2
@@ -171,7 +171,7 @@ class TestEbpfSelftest(SelftestSuite):
         director.run(director.plane.remove)
         assert director.lo_forwards() == before
 
-    def test_forwarding_that_is_switched_off_later_is_noticed(self, stage: Stage, director: Director) -> None:
+    def test_forwarding_turned_off_later_is_detected(self, stage: Stage, director: Director) -> None:
         stage.forward(1)
         stage.share_the_virtual_address()
         self.serve(director.apply, 4, Forwarding.DR)
@@ -179,17 +179,17 @@ class TestEbpfSelftest(SelftestSuite):
         director.run(director.plane.observe)  # as the daemon does every few seconds
         assert stage.send(4) == DATA
 
-    def test_a_route_that_a_router_advertised_is_not_given_up_for_it(self, stage: Stage, director: Director) -> None:
-        """The kernel deletes such routes when anything at all begins to forward IPv6."""
+    def test_ipv6_forwarding_is_not_enabled_if_it_would_delete_ra_routes(self, stage: Stage, director: Director) -> None:
+        """The kernel deletes routes from router advertisements when any interface starts to forward IPv6."""
         stage.forward(0)
         with stage.inside("director"):
             advertise("veth10", "fd00:a::9")
         self.serve(director.apply, 6, Forwarding.NAT)
         (notice,) = director.events()
-        assert "would delete the routes that routers advertise on veth10" in notice
+        assert "would delete the routes learned from router advertisements on veth10" in notice
         assert director.lo_forwards() == ["0", "0"]
         director.run(director.plane.observe)
-        assert director.events() == [notice], "it is told as long as it lasts"
+        assert director.events() == [notice], "the problem must be reported for as long as it lasts"
         stage.switch("director", "ipv6/conf/veth10/accept_ra", 2)
         director.run(director.plane.observe)
         assert director.lo_forwards() == ["0", "1"]
@@ -199,7 +199,7 @@ class TestEbpfSelftest(SelftestSuite):
 
 
 def advertise(interface: str, gateway: str) -> None:
-    """Enter a default route as if a router had advertised it: netlink cannot say so, the older ioctl can."""
+    """Add a default route as if from a router advertisement. Netlink cannot set that flag, but the older ioctl can."""
     add_route, up, by_gateway = 0x890B, 0x1, 0x2
     flags = up | by_gateway | forwarding.RTF_DEFAULT | forwarding.RTF_ADDRCONF
     request = struct.pack(

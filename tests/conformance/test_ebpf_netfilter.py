@@ -1,5 +1,5 @@
-"""One order for a packet: the host's filters see it once, their verdict counts, and nothing else takes it
-(``bpf/netfilter_admit.h``).
+"""The eBPF data plane and the host's firewall (``bpf/netfilter_admit.h``): the firewall sees a packet once, its verdict applies,
+and nothing else consumes the packet.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from tests.unit.planes.proxy.rig import wait_until
 
 pytestmark = [
     pytest.mark.usefixtures("ebpf"),
-    pytest.mark.skipif(bool(why_unfiltered()), reason="no program can be behind the filters of this kernel"),
+    pytest.mark.skipif(bool(why_unfiltered()), reason="this kernel cannot run netfilter BPF programs"),
 ]
 UDP_SEGMENT = 103
 MARKS = (f"ip daddr {VIRTUAL[4]} meta mark set 7", "")
@@ -66,13 +66,13 @@ def host(stage: Stage, director: Director) -> Iterator[Host]:
 
 
 def counted(director: Director) -> Callable[[str], int]:
-    """Return what tells by how much a counter has grown since now."""
+    """Return a function that gives the increase of a counter since this call."""
     before = director.plane.drop_counters()
     return lambda name: director.plane.drop_counters().get(name, 0) - before.get(name, 0)
 
 
 def test_each_datagram_of_a_batch_has_its_own_verdict(host: Host) -> None:
-    """A card hands over many packets at once, and all their copies come after them. So do the segments of one send(2)."""
+    """A NIC delivers packets in batches, and all copies follow the batch. The segments of one send(2) behave the same way."""
     client, server = host.datagrams(one_packet=True)
     host.run("client", "ip", "link", "set", "br0", "gso_max_segs", "1")
     host.run("client", "tc", "qdisc", "add", "dev", "br0", "root", "pfifo")
@@ -82,21 +82,21 @@ def test_each_datagram_of_a_batch_has_its_own_verdict(host: Host) -> None:
         assert b"".join(server.recv(9) for _ in range(4)) == b"abcd"
 
 
-def test_what_a_queue_holds_arrives_once_when_it_is_let_go(host: Host, director: Director) -> None:
+def test_queued_packets_arrive_once_when_released(host: Host, director: Director) -> None:
     client, server = host.datagrams()
     grown = counted(director)
     with host.queue(lambda packet: not packet.endswith(b"attack")) as queue:
         queue.flowing.clear()
         for text in (b"one", b"attack", b"two", b"three"):
             client.send(text)
-        wait_until(lambda: grown("pass_filters") == 4, "the queue has them")
+        wait_until(lambda: grown("pass_filters") == 4, "all datagrams are queued")
         queue.flowing.set()
         assert [server.recv(99) for _ in range(3)] == [b"one", b"two", b"three"]
         client.send(b"last")
         assert server.recv(99) == b"last"
 
 
-def test_what_a_queue_lets_pass_is_not_counted_as_filtered(host: Host, director: Director) -> None:
+def test_packets_accepted_by_a_queue_are_not_counted_as_filtered(host: Host, director: Director) -> None:
     host.serve()
     grown = counted(director)
     with host.queue():
@@ -105,8 +105,8 @@ def test_what_a_queue_lets_pass_is_not_counted_as_filtered(host: Host, director:
     assert grown("drop_filtered") == 0
 
 
-def test_what_the_daemon_has_no_room_for_is_counted(host: Host, director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each datagram is put together from fragments, and waits for a daemon that stands still."""
+def test_reinjection_overflow_is_counted(host: Host, director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each datagram is reassembled from fragments and waits for a stalled daemon to reinject it."""
     client, _ = host.datagrams(one_packet=True)
     going_on, taken, sent = threading.Event(), [], 150
     monkeypatch.setattr(LatePackets, "_send", lambda *_: taken.append(going_on.wait(PATIENCE_S)))
@@ -114,14 +114,14 @@ def test_what_the_daemon_has_no_room_for_is_counted(host: Host, director: Direct
     with host.rules("input", SOME_RULE):
         for _ in range(sent):
             client.send(bytes(60_000))
-        wait_until(lambda: grown("again_from_stack") == sent, "the filters have admitted all")
+        wait_until(lambda: grown("again_from_stack") == sent, "the firewall has accepted all")
         going_on.set()
-        wait_until(lambda: len(taken) + grown("drop_late") == sent, "each is taken or counted")
+        wait_until(lambda: len(taken) + grown("drop_late") == sent, "each is reinjected or counted")
     assert 0 < grown("drop_late") < sent
 
 
 @pytest.mark.full
-def test_without_a_daemon_the_next_try_passes_a_queue(host: Host, director: Director) -> None:
+def test_retransmission_passes_a_queue_without_a_daemon(host: Host, director: Director) -> None:
     host.serve()
     with host.queue():
         director.run(director.plane.close)
@@ -129,7 +129,7 @@ def test_without_a_daemon_the_next_try_passes_a_queue(host: Host, director: Dire
 
 
 @pytest.mark.full
-def test_two_daemons_leave_each_other_their_copies(host: Host, stage: Stage) -> None:
+def test_two_daemons_ignore_each_others_packet_copies(host: Host, stage: Stage) -> None:
     host.serve()
     other, key = Director(stage), ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT + 1))
     try:
@@ -142,7 +142,7 @@ def test_two_daemons_leave_each_other_their_copies(host: Host, stage: Stage) -> 
         other.run(other.plane.remove)
 
 
-def test_a_service_by_mark_has_its_shield_and_the_lists(host: Host, director: Director) -> None:
+def test_fwmark_service_has_syn_challenge_and_access_lists(host: Host, director: Director) -> None:
     host.serve(key=ServiceKey.of_mark(7), server_port=0, shield=Shield(syn_proof=0))
     with host.rules("prerouting", ("ct state invalid drop", ""), MARKS):
         assert host.serves(source=(CLIENT[4], 0))
@@ -156,13 +156,13 @@ def test_a_service_by_mark_has_its_shield_and_the_lists(host: Host, director: Di
             director.run(lambda: director.plane.change_access(AccessChange(forget=(CLIENT[4],)), 1))
 
 
-def test_answers_by_fullnat_are_not_taken_for_clients_of_a_mark(host: Host) -> None:
+def test_fullnat_replies_are_not_treated_as_clients_of_a_fwmark_service(host: Host) -> None:
     host.serve(key=ServiceKey.of_mark(7), server_port=0, forwarding=Forwarding.FULLNAT)
     with host.rules("prerouting", MARKS):
         assert host.serves()
 
 
-def test_rules_for_a_vpn_see_its_large_datagrams_and_its_open_flows(host: Host) -> None:
+def test_firewall_applies_to_large_datagrams_and_open_flows_on_a_vpn(host: Host) -> None:
     host.vpn("client", "10.99.0.1", "10.99.0.2")
     host.run("client", "ip", "route", "replace", f"{VIRTUAL[4]}/32", "via", "10.99.0.1", "dev", TUN)
     client, server = host.datagrams()
@@ -173,7 +173,7 @@ def test_rules_for_a_vpn_see_its_large_datagrams_and_its_open_flows(host: Host) 
         assert host.falls_silent(client, server)
 
 
-def test_a_client_is_served_by_an_interface_without_program(host: Host, stage: Stage) -> None:
+def test_client_is_served_on_an_interface_without_a_program(host: Host, stage: Stage) -> None:
     listener, client = host.socket("server"), host.socket("client")
     listener.bind(("", PORT + 1))
     listener.listen()
@@ -191,8 +191,8 @@ def test_a_client_is_served_by_an_interface_without_program(host: Host, stage: S
         assert server.makefile("rb").read() == data
 
 
-def test_a_bridge_carries_packets_of_known_connections_to_another_host(host: Host, stage: Stage) -> None:
-    """As on a standby that has the connections by synchronisation, and the active director as a guest."""
+def test_bridge_forwards_packets_of_known_connections_to_another_host(host: Host, stage: Stage) -> None:
+    """This happens on a backup that has the connections from connection sync and hosts the master as a guest."""
     if not Path("/proc/sys/net/bridge").exists():
         pytest.skip("br_netfilter is not loaded")
     client, server = host.datagrams()
@@ -209,10 +209,10 @@ def test_a_bridge_carries_packets_of_known_connections_to_another_host(host: Hos
     guest = host.socket("server", socket.SOCK_DGRAM)
     guest.bind((VIRTUAL[4], PORT))
     host.run("client", *f"ip route replace {VIRTUAL[4]}/32 via 10.97.0.3".split())
-    wait_until(lambda: client.send(b"bridged") and select.select([guest], [], [], 0.1)[0], "the guest has one")
+    wait_until(lambda: client.send(b"bridged") and select.select([guest], [], [], 0.1)[0], "the guest receives a datagram")
 
 
-def test_a_new_rule_and_a_new_interface_count_without_an_audit(host: Host, director: Director) -> None:
+def test_new_rule_and_new_interface_take_effect_without_an_audit(host: Host, director: Director) -> None:
     host.serve()
 
     async def soon(happened: Callable[[], bool]) -> None:

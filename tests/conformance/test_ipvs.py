@@ -1,4 +1,4 @@
-"""The conformance suite on the kernel's IPVS, where the kernel has it; ``tests/uml`` runs it in a kernel of its own."""
+"""The conformance suite on the kernel's IPVS, if available. ``tests/uml`` runs it in a user-mode Linux kernel."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ STATES = {"ESTABLISHED": 1, "FIN_WAIT": 4, "TIME_WAIT": 5, "CLOSE": 6, "CLOSE_WA
 
 
 class IpvsAdapter(PacketAdapter):
-    """IPVS of the director's namespace."""
+    """Adapter for IPVS in the director's namespace."""
 
     lacks: ClassVar[dict[Lack, str]] = {
         Lack.REFUSAL_COUNTS: "the kernel does not count them",
         Lack.OVERLOAD_FLAG: "the kernel checks thresholds when connections begin and end, and does not report overload",
-        Lack.BRIEF_TEMPLATES: "a template whose connections live gets another minute",
-        Lack.FORGETTING: "templates live until their time is over",
-        Lack.SPARING: "expire_nodest_conn decides for all of them",
+        Lack.BRIEF_TEMPLATES: "a template with open connections is extended by one minute",
+        Lack.FORGETTING: "templates remain until they expire",
+        Lack.SPARING: "expire_nodest_conn applies to all servers",
     }
 
     def __init__(self, network: Network, plane: IpvsPlane, servers: Servers) -> None:
@@ -69,7 +69,7 @@ class IpvsAdapter(PacketAdapter):
         assert self._run(lambda: self.plane.set_sysctls(wanted)) == []
 
     def settle(self) -> None:
-        time.sleep(2.2)  # the kernel brings its counters up to date every two seconds, or later if it is busy
+        time.sleep(2.2)  # the kernel updates its counters every two seconds, or later if it is busy
         before = None
         while before != (before := self.observe()):
             time.sleep(2.2)
@@ -78,17 +78,17 @@ class IpvsAdapter(PacketAdapter):
         self.expel(lambda connection: connection.client == client)
 
     def expel(self, matches: Callable[[Connection], bool]) -> None:
-        """Make connections expire, again if a late packet has restarted their time-out."""
+        """Expire the matching connections, and retry if a late packet has restarted their timeout."""
         for _ in range(5):
             left = [connection for connection in self.connections() if matches(connection)]
             if not left:
                 return
             self.let_expire(left)
             time.sleep(1.2)
-        raise AssertionError(f"not expired: {left}")
+        raise AssertionError(f"connections did not expire: {left}")
 
     def let_expire(self, ended: list[Connection]) -> None:
-        """Send the kernel's backup daemon connections with one second left: there is no other way to drop one."""
+        """Sync the connections to the kernel's backup daemon with a timeout of 1 s. There is no other way to drop one."""
         entries = [ipvs_sync.encode(_expiring(connection)) for connection in ended]
         with self.network.inside("servers"), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
             sender.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton("10.2.0.11"))
@@ -140,7 +140,7 @@ def kernel(network: Network) -> Iterator[IpvsPlane]:
 
 
 class TestIpvsPlane(PlaneSuite):
-    """The suite on the kernel's own table."""
+    """The suite on the kernel's IPVS table."""
 
     @pytest.fixture
     def plane(self, network: Network, kernel: IpvsPlane, servers: Servers) -> Iterator[IpvsAdapter]:
@@ -152,11 +152,11 @@ class TestIpvsPlane(PlaneSuite):
         adapter.apply(*(DeleteService(state.service.key) for state in adapter.observe()))
         adapter.expel(lambda connection: True)
 
-    def test_dropping_connections_is_a_plane_error(self, plane: IpvsAdapter) -> None:
+    def test_dropping_connections_raises_plane_error(self, plane: IpvsAdapter) -> None:
         with pytest.raises(PlaneError, match="cannot drop connections"):
             plane._run(lambda: plane.plane.drop(ConnectionFilter()))
 
-    def test_sysctls_are_written_where_this_kernel_has_them(self, plane: IpvsAdapter) -> None:
+    def test_sysctls_are_written_if_the_kernel_has_them(self, plane: IpvsAdapter) -> None:
         file = Path("/proc/sys/net/ipv4/vs/sync_threshold")
         wanted = [Sysctl("sync_threshold", (2, 90)), Sysctl("no_such", (1,))]
         held = []
@@ -165,12 +165,12 @@ class TestIpvsPlane(PlaneSuite):
             with plane.network.inside("director"):
                 held.append((file.read_text().split(), refused))
         assert held == [
-            (["2", "90"], ["this kernel has no net.ipv4.vs.no_such"]),
+            (["2", "90"], ["net.ipv4.vs.no_such does not exist in this kernel"]),
             (["4", "90"], []),
             (["3", "50"], []),
-        ], "a sysctl that is no longer wanted has its former value"
+        ], "a sysctl that is no longer configured must return to its previous value"
 
-    def test_time_outs_are_changed_one_at_a_time(self, plane: IpvsAdapter) -> None:
+    def test_timeouts_can_be_changed_individually(self, plane: IpvsAdapter) -> None:
         before = plane._run(plane.plane.settings)
         plane._run(lambda: plane.plane.set_timeouts(PlaneTimeouts(udp_s=77)))
         after = plane._run(plane.plane.settings)
@@ -181,7 +181,7 @@ class TestIpvsPlane(PlaneSuite):
 
 @pytest.fixture
 def apply(stage: Stage) -> Iterator[Callable[..., list[Refused]]]:
-    """Change the kernel's table in the stage's director."""
+    """Yield a function that changes the IPVS table on the director."""
     plane = IpvsPlane()
 
     def change(*operations: Operation) -> list[Refused]:
@@ -195,7 +195,7 @@ def apply(stage: Stage) -> Iterator[Callable[..., list[Refused]]]:
 
 @pytest.mark.full
 class TestIpvsHosts(HostSuite):
-    """Hosts as people have them: here is the measure for the other planes."""
+    """The common host setups. IPVS is the reference for the other data planes."""
 
     plane = "ipvs"
 
@@ -207,6 +207,6 @@ class TestIpvsHosts(HostSuite):
 
 
 class TestIpvsSelftest(SelftestSuite):
-    """The scenarios on the kernel's own table."""
+    """The selftest scenarios on the kernel's IPVS table."""
 
     nat_needs_forwarding = True

@@ -1,4 +1,4 @@
-"""The conformance suite on the memory plane."""
+"""The conformance suite on the in-memory data plane."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.conformance.suite import REFUSED, RESET, TCP, Lack, Link, PlaneSuite,
 
 
 class MemoryLink:
-    """A connection by its handle."""
+    """A connection, identified by its handle."""
 
     def __init__(self, plane: MemoryPlane, handle: int, server: str) -> None:
         self._plane, self._handle, self.server = plane, handle, server
@@ -41,7 +41,7 @@ class MemoryAdapter:
     carries_bytes = False
     counts_headers = False
     turned_away = RESET
-    any_port_refusal = "a service of every port needs plane ipvs or ebpf"
+    any_port_refusal = "wildcard-port services require the ipvs or ebpf data plane"
     lacks: ClassVar[dict[Lack, str]] = {}
 
     def __init__(self) -> None:
@@ -73,7 +73,7 @@ class MemoryAdapter:
         return asyncio.run(self.plane.trace(flow))
 
     def set_sysctls(self, *wanted: Sysctl) -> None:
-        """There are none: the plane drains its servers in any case."""
+        """Do nothing: this data plane has no sysctls and always drains its servers."""
 
     def connect(self, key: ServiceKey, client: str) -> Link:
         found = self.plane.connect(key, Endpoint(client, next(self._ports)))
@@ -94,7 +94,7 @@ class MemoryAdapter:
 
 
 class TestMemoryPlane(PlaneSuite):
-    """The suite, and what only a plane without packets can show."""
+    """The suite, plus tests that are only possible without real packets."""
 
     @pytest.fixture
     def plane(self) -> MemoryAdapter:

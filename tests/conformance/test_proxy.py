@@ -1,4 +1,4 @@
-"""The conformance suite on the proxy plane, as a process with real sockets."""
+"""The conformance suite on the proxy data plane, which runs as a process with real sockets."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ NAMES = "ABCD"
 
 
 class Servers:
-    """A, B, C and D, for connections and datagrams. A server sends its name, echoes, and outlives a client's half-close."""
+    """The TCP and UDP servers A, B, C and D. Each sends its name, echoes data, and stays open after a client's half-close."""
 
     def __init__(self) -> None:
         self.tcp = {name: Backend(self._handler(name), f"127.0.41.{i}") for i, name in enumerate(NAMES, 1)}
@@ -52,7 +52,7 @@ class Servers:
         return handle
 
     def release(self) -> None:
-        """Close the connections whose clients have ended."""
+        """Close the connections that their clients have closed."""
         with self._lock:
             held, self.held = self.held, []
         for sock in held:
@@ -65,7 +65,7 @@ class Servers:
 
 
 class SocketLink:
-    """A client's real connection, or how it failed."""
+    """A real client connection, or the way in which it failed."""
 
     def __init__(self, adapter: ProxyAdapter, key: ServiceKey, client: str) -> None:
         self._adapter, self._key = adapter, key
@@ -116,16 +116,16 @@ class SocketLink:
             self._adapter.servers.release()
             return self.local not in {c.client for c in self._adapter.connections()}
 
-        wait_until(gone, "the plane has counted the connection out")
+        wait_until(gone, "the data plane has removed the connection")
 
 
 class ProxyAdapter:
-    """Real time, real sockets."""
+    """Adapter with real time and real sockets."""
 
     carries_bytes = True
     counts_headers = False
     turned_away = RESET
-    any_port_refusal = "a service of every port needs plane ipvs or ebpf"
+    any_port_refusal = "wildcard-port services require the ipvs or ebpf data plane"
     lacks: ClassVar[dict[Lack, str]] = {}
 
     def __init__(self, process: Process, servers: Servers) -> None:
@@ -155,7 +155,7 @@ class ProxyAdapter:
         return self.process.trace(flow)
 
     def set_sysctls(self, *wanted: Sysctl) -> None:
-        """There are none: the plane drains its servers in any case."""
+        """Do nothing: this data plane has no sysctls and always drains its servers."""
 
     def connect(self, key: ServiceKey, client: str) -> Link:
         link = SocketLink(self, key, client)
@@ -187,7 +187,7 @@ def servers() -> Iterator[Servers]:
 
 
 class TestProxyPlane(PlaneSuite):
-    """The suite on the proxy's process, with either relay."""
+    """The suite on the proxy process, with each relay implementation."""
 
     @pytest.fixture(params=RELAYS)
     def plane(self, request: pytest.FixtureRequest, servers: Servers) -> Iterator[ProxyAdapter]:
@@ -196,13 +196,13 @@ class TestProxyPlane(PlaneSuite):
             yield adapter
             for link in adapter.links:
                 link.socket.close()
-            assert process.running(), "the plane's process has died"
+            assert process.running(), "the proxy process has exited"
         servers.release()
 
 
 @pytest.mark.full
 class TestProxyHosts(HostSuite):
-    """Hosts as people have them, with the proxy's process in the director."""
+    """The common host setups, with the proxy process on the director."""
 
     plane = "proxy"
 

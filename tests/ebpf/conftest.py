@@ -1,4 +1,4 @@
-"""Planes that tests share: loading one takes more than a second."""
+"""Data planes that the tests share, because loading one takes more than a second."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def loaded(network: Network) -> Iterator[Plane]:
 
 @pytest.fixture
 def plane(loaded: Plane) -> Iterator[Plane]:
-    """A plane for real traffic, with an empty table."""
+    """A data plane for real traffic, with an empty table."""
     yield loaded
     loaded.apply(*(DeleteService(state.service.key) for state in loaded.observe()))
     loaded.drop(ConnectionFilter())

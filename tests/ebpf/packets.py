@@ -1,5 +1,6 @@
-"""Single packets through the eBPF programs, by test runs in the kernel: a director with permanent neighbours, frames for it, and
-scapy for what must come out."""
+"""Helpers that pass single packets through the eBPF programs with BPF_PROG_TEST_RUN: a director with permanent neighbour entries,
+and scapy builders for the input frames and the expected output.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +51,7 @@ from relevo.planes.ebpf.map_sizes import Sizes
 from relevo.planes.ebpf.pins import ROOT
 from relevo.planes.ebpf.plane import EbpfPlane
 
-PASS, SHOT, REDIRECT = 0xFFFFFFFF, 2, 7  # TC_ACT_UNSPEC: on to the next program
+PASS, SHOT, REDIRECT = 0xFFFFFFFF, 2, 7  # PASS is TC_ACT_UNSPEC: continue with the next program
 XDP_DROP, XDP_PASS, XDP_TX, XDP_REDIRECT = 1, 2, 3, 4
 
 ETHERNET = 14
@@ -72,7 +73,7 @@ LOCAL = {4: "10.2.0.1", 6: "fd00:2::1"}
 NARROW_MTU = 1280
 PORT, SERVER_PORT, CLIENT_PORT = 80, 8080, 40_000
 
-TESTED = (1).to_bytes(4, "little")  # the interface of test runs of XDP
+TESTED = (1).to_bytes(4, "little")  # index of the interface that XDP test runs use
 OUTSIDE_MAC, INSIDE_MAC = "02:00:00:00:01:01", "02:00:00:00:02:01"
 GATEWAY_MAC, SERVER_MAC = "02:00:00:00:01:02", "02:00:00:00:02:0b"
 
@@ -84,7 +85,7 @@ _SK_BUFF, _MARK, _IFINDEX, _GSO_SEGS, _GSO_SIZE = 192, 8, 40, 164, 176
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """A verdict, the frame as the program left it, and the reasons that it counted."""
+    """The result of a test run: the verdict, the output frame, and the reason counters that increased."""
 
     verdict: int
     frame: bytes
@@ -92,12 +93,12 @@ class Outcome:
 
     @property
     def packet(self) -> bytes:
-        """What follows the Ethernet header."""
+        """The frame without its Ethernet header."""
         return self.frame[ETHERNET:]
 
 
 class Director:
-    """A plane attached to no interface, in a namespace with an outside and an inside; test runs choose the ingress interface."""
+    """An unattached data plane in a namespace with interfaces ``outside`` and ``inside``. Each test run selects its ingress."""
 
     def __init__(self) -> None:
         self._spaces = NetworkNamespaces()
@@ -163,11 +164,11 @@ class Director:
     def _neighbour(ip: Any, interface: int, address: str, mac: str) -> None:
         ip.neigh("add", dst=address, lladdr=mac, ifindex=interface, state=0x80, family=10 if ":" in address else 2)
 
-    # -- a test's turn -------------------------------------------------------------------------------------------------
+    # -- setup and clean-up --------------------------------------------------------------------------------------------
 
     @contextlib.contextmanager
     def at_work(self) -> Iterator[None]:
-        """Enter the director's namespace, on one CPU; reset everything afterwards and check that no count is left over."""
+        """Enter the director's namespace, pinned to one CPU. Afterwards, reset everything and check for leaked counts."""
         cpus = os.sched_getaffinity(0)
         os.sched_setaffinity(0, {min(cpus)})
         try:
@@ -192,7 +193,7 @@ class Director:
         for name in ("fragments", "held", "proofs", "listings", "sources"):
             for key in self._keys(name):
                 self.instance.maps[name].delete(key)
-        self.plane._access = None  # it has counted them
+        self.plane._access = None  # its cached counts are stale
         if self._neighbours_kept:
             self.forget_neighbours()
 
@@ -200,7 +201,7 @@ class Director:
         return [*self.instance.maps[name].keys()]
 
     def leftovers(self) -> list[str]:
-        """Counts that are left although the connection table is empty."""
+        """Return the counts that remain although the connection table is empty."""
         left = ["translations" for _ in self._keys("translations")]
         for first, memory in self.instance.maps["buckets"].chunks(self.instance.maps["buckets"].max_entries):
             size = self.instance.maps["buckets"].value_size
@@ -210,7 +211,7 @@ class Director:
             for server in service.servers:
                 held = (server.value.active, server.value.inactive, server.value.templates)
                 if any(held):
-                    left.append(f"{server.entry.endpoint} holds {held}")
+                    left.append(f"{server.entry.endpoint} has (active, inactive, templates) = {held}")
         return left
 
     def close(self) -> None:
@@ -222,7 +223,7 @@ class Director:
     # -- the table -----------------------------------------------------------------------------------------------------
 
     def apply(self, *operations: Operation) -> None:
-        """Change the table; nothing may be refused."""
+        """Change the table and assert that no operation is rejected."""
         refused = asyncio.run(self.plane.apply(operations))
         assert not refused, refused
 
@@ -234,18 +235,18 @@ class Director:
         port: int = PORT,
         **fields: Any,
     ) -> ServiceKey:
-        """A virtual service with its servers; without any, one by NAT at another port."""
+        """Add a virtual service with its servers. The default is one NAT server on a different port."""
         key = ServiceKey(protocol, Endpoint(VIRTUAL[family], port))
         entries = servers or (server(SERVER[family]),)
         self.apply(AddService(ServiceEntry(key=key, **fields)), *(AddServer(key, entry) for entry in entries))
         return key
 
     def service(self, key: ServiceKey) -> ServiceValue:
-        """A service as the programs read it."""
+        """Return the map value of a service."""
         return self.table.services[key].value
 
     def server(self, key: ServiceKey, address: str = "") -> ServerValue:
-        """A server of a service as the programs read it; the only one unless an address is given."""
+        """Return the map value of a service's server: the one with ``address``, or the only one."""
         return self._find(key, address).value
 
     def number(self, key: ServiceKey, address: str = "") -> int:
@@ -257,7 +258,7 @@ class Director:
         return next(each for each in servers if address in ("", each.entry.endpoint.address))
 
     def traffic(self, key: ServiceKey) -> Counters:
-        """What the service's only server has been counted."""
+        """Return the traffic counters of the service's only server."""
         return self.table._traffic(self.number(key))
 
     # -- connections ---------------------------------------------------------------------------------------------------
@@ -323,7 +324,7 @@ class Director:
             assert self.instance.delete(place, entry.client_port)
 
     def let_pass(self, seconds: float, *, idle: bool = False, templates_only: bool = False) -> None:
-        """Move every last sync so many seconds into the past, and with ``idle`` the last packet too."""
+        """Move the last sync time of every entry ``seconds`` into the past; with ``idle``, also the time of its last packet."""
         jiffies = int(seconds * self.settings.hz)
         ticks = jiffies >> self.settings.tick_shift
         for index, bucket in self.instance.buckets():
@@ -344,7 +345,7 @@ class Director:
     # -- runs ----------------------------------------------------------------------------------------------------------
 
     def run(self, packet: Packet | bytes, interface: int = 0, *, gso_size: int = 0, mark: int = 0) -> tuple[int, bytes]:
-        """One run of the TC program; verdict and frame."""
+        """Run the TC program once and return the verdict and the frame."""
         context = bytearray(_SK_BUFF)
         context[_IFINDEX : _IFINDEX + 4] = (interface or self.outside).to_bytes(4, "little")
         context[_MARK : _MARK + 4] = mark.to_bytes(4, "little")
@@ -355,11 +356,11 @@ class Director:
         return ran.value, ran.data
 
     def tc(self, packet: Packet | bytes, interface: int = 0, *, gso_size: int = 0) -> Outcome:
-        """One run of the TC program on a frame, by default from the outside interface."""
+        """Run the TC program on a frame, which by default arrives on the outside interface."""
         return self._counted(lambda: self.run(packet, interface, gso_size=gso_size))
 
     def xdp(self, packet: Packet | bytes, interface: int = 0, *, metadata: int = 0) -> Outcome:
-        """One run of the XDP program; on an ``interface`` only inside ``with_xdp``. ``metadata`` bytes are before the frame."""
+        """Run the XDP program. ``interface`` requires ``with_xdp``. The first ``metadata`` bytes precede the frame."""
         data = bytes(packet)
         context = struct.pack("<6I", metadata, len(data), 0, interface, 0, 0) if interface or metadata else b""
 
@@ -389,8 +390,8 @@ class Director:
 
     @contextlib.contextmanager
     def returning(self, interface: int = 0) -> Iterator[Callable[[], list[bytes]]]:
-        """Yield a function that returns the frames that runs have sent to an interface\'s ingress since its last call. No program
-        is attached there.
+        """Yield a function that returns the frames that test runs have reinjected at an interface's ingress since its last call.
+        No program is attached to that interface.
         """
         with listening(socket.if_indextoname(interface or self.outside), ETH_P_ALL) as returned, listening("lo", MARKER) as last:
             returned.setblocking(False)
@@ -398,7 +399,7 @@ class Director:
             def read() -> list[bytes]:
                 last.send(bytes(12) + MARKER.to_bytes(2, "big") + bytes(46))
                 while last.recvfrom(100)[1][2] != socket.PACKET_HOST:
-                    continue  # a CPU has one queue for all interfaces: once it has come, so has what was put back before it
+                    continue  # all interfaces share one queue per CPU, so earlier frames arrive before the marker
                 found = []
                 with contextlib.suppress(BlockingIOError):
                     while True:
@@ -417,7 +418,7 @@ class Director:
             neighbours.update(key.to_bytes(4, "little"), bytes(neighbours.value_size))
 
     def age(self, name: str, offset: int, jiffies: int) -> None:
-        """Move the time at ``offset`` of a map's values into the past; the values of this CPU, where each has its own."""
+        """Move the timestamp at ``offset`` in a map's values into the past. In a per-CPU map, use this CPU's values."""
         values = self.instance.maps[name]
         for key in self._keys(name):
             value = values.per_cpu(key)[min(os.sched_getaffinity(0))] if name == "neighbours" else values.lookup(key)
@@ -426,13 +427,13 @@ class Director:
                 values.update(key, value[:offset] + time.to_bytes(4, "little") + value[offset + 4 :])
 
     def keep_neighbours(self) -> None:
-        """Make cached neighbours outlast the test."""
+        """Prevent cached neighbours from expiring during the test."""
         self.settings.hz *= 1000
         self._neighbours_kept = True
 
 
 def listening(interface: str, protocol: int) -> socket.socket:
-    """A socket with the frames of an interface of this namespace."""
+    """Open a packet socket on an interface of the current namespace."""
     made = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(protocol))
     made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
     made.bind((interface, protocol))
@@ -470,7 +471,7 @@ def ip(source: str, destination: str, ttl: int = 64, **fields: Any) -> Packet:
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """A transport as the tables of tests name it, and how a packet of it is made."""
+    """A transport protocol variant for parametrised tests, with a function that builds its packets."""
 
     name: str
     protocol: Protocol
@@ -510,11 +511,11 @@ def datagram(
 
 
 BIG = bytes(range(256)) * 10
-"""A datagram's payload that takes three fragments."""
+"""A UDP payload that requires three fragments."""
 
 
 def pieces(packet: Packet) -> list[Packet]:
-    """A packet in fragments."""
+    """Split a packet into fragments."""
     if isinstance(packet, IP):
         return list(fragment(packet, 1000))
     with_header = IPv6(src=packet.src, dst=packet.dst, hlim=packet.hlim) / IPv6ExtHdrFragment(id=4711) / packet.payload
@@ -527,7 +528,7 @@ def local_port(entry: Connection) -> int:
 
 
 def checksums_are_right(packet: bytes) -> bool:
-    """Whether scapy would compute every checksum of an IP packet as it is. The packet quoted in an ICMP error is not checked."""
+    """Whether all checksums of an IP packet equal those that scapy computes. A packet quoted in an ICMP error is not checked."""
     wanted = (IPv6 if packet[0] >> 4 == 6 else IP)(packet)
     each = wanted
     while each:

@@ -1,4 +1,4 @@
-"""Client, director and servers in namespaces of their own, joined by veth; an eBPF plane on the director."""
+"""A client, a director and servers in separate namespaces, connected by veth pairs, with an eBPF data plane on the director."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class Network:
         return self._spaces.inside(name)
 
     def socket(self, space: str, kind: int = socket.SOCK_STREAM, family: int = socket.AF_INET) -> socket.socket:
-        """A socket that lives in a namespace."""
+        """Create a socket in a namespace."""
         with self.inside(space):
             made = socket.socket(family, kind)
         made.settimeout(5.0)
@@ -99,7 +99,7 @@ class Network:
 
 
 class Servers:
-    """A, B, C and D for connections and datagrams: each says its name, echoes, and outlives a client's half-close."""
+    """The TCP and UDP servers A, B, C and D. Each sends its name, echoes data, and stays open after a client's half-close."""
 
     def __init__(self, network: Network, space: str = "servers", addresses: dict[str, str] | None = None) -> None:
         self._network, self._space = network, space
@@ -157,7 +157,7 @@ class Servers:
 
 
 class Plane:
-    """An eBPF plane in a network's director, called without an event loop."""
+    """A synchronous wrapper for an eBPF data plane in the director's namespace."""
 
     def __init__(self, network: Network, name: str = "test", sizes: Sizes = SMALL, *, hooks: str = "auto") -> None:
         self.network = network
@@ -201,7 +201,7 @@ class Plane:
 
 @contextlib.contextmanager
 def running(network: Network, name: str = "test", sizes: Sizes = SMALL, *, hooks: str = "auto") -> Iterator[Plane]:
-    """A plane that is attached, and removed afterwards."""
+    """Yield an attached data plane, and remove it afterwards."""
     shutil.rmtree(ROOT / "relevo" / name, ignore_errors=True)
     plane = Plane(network, name, sizes, hooks=hooks)
     plane.observe()
@@ -212,12 +212,12 @@ def running(network: Network, name: str = "test", sizes: Sizes = SMALL, *, hooks
 
 
 def protocol_kind(protocol: Protocol) -> int:
-    """Kind of socket that speaks a protocol."""
+    """Return the socket type for a protocol."""
     return socket.SOCK_STREAM if protocol is Protocol.TCP else socket.SOCK_DGRAM
 
 
 def marker(mark: int) -> int:
-    """Load a TC program that gives every packet a firewall mark and lets it go on to the next filter."""
+    """Load a TC program that sets a firewall mark on every packet and continues with the next filter."""
     steps = ((0xB4, 0x02, 0, mark), (0x63, 0x21, 8, 0), (0xB4, 0x00, 0, -1), (0x95, 0x00, 0, 0))
     return classifier(b"".join(struct.pack("<BBhi", *step) for step in steps))
 

@@ -1,4 +1,4 @@
-"""Who is denied and who is always let in: packets, connections, commands and files."""
+"""Deny and allow lists: their effect on packets and connections, and changes by command and from files."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def read(director: Director, text: str, access: Access = Access.DENY, **part: bo
 
 
 @families
-def test_who_is_denied_gets_nothing_and_loses_his_connections(director: Director, family: int) -> None:
+def test_denied_client_is_dropped_and_loses_its_connections(director: Director, family: int) -> None:
     director.serve(family)
     director.serve(family, Protocol.UDP)
     for packet in (syn(family), datagram(family), syn(family, client=VIRTUAL[family][:-3] + "77")):
@@ -63,7 +63,7 @@ def test_who_is_denied_gets_nothing_and_loses_his_connections(director: Director
 
 
 @families
-def test_the_longest_prefix_counts_and_an_allowed_client_needs_no_proof(director: Director, family: int) -> None:
+def test_longest_prefix_wins_and_allowed_client_skips_the_syn_challenge(director: Director, family: int) -> None:
     director.serve(family, shield=Shield(syn_proof=0))
     assert director.tc(syn(family)).reasons == {Reason.REFUSED_STRANGER: 1}
     found = change(director, deny=(AROUND[family],), allow=(CLIENT[family],))
@@ -73,7 +73,7 @@ def test_the_longest_prefix_counts_and_an_allowed_client_needs_no_proof(director
     assert change(director, 1).first == (Listing(prefix=CLIENT[family], access=Access.ALLOW, packets=1),)
 
 
-def test_a_prefix_is_listed_once_and_forgotten_alone(director: Director) -> None:
+def test_prefix_is_listed_once_and_removed_by_exact_match(director: Director) -> None:
     for wanted, left in (
         ({"deny": ("10.0.0.0/8", "10.1.0.0/16")}, (2, 0)),
         ({"allow": ("10.1.0.0/16",)}, (1, 1)),
@@ -83,15 +83,18 @@ def test_a_prefix_is_listed_once_and_forgotten_alone(director: Director) -> None
         found = change(director, **wanted)
         assert (found.denied, found.allowed) == left
     for wrong in ("10.0.0.0/33", "10.0.0", "::/129", "", "a", "10.0.0.1/x"):
-        with pytest.raises(PlaneError, match="is no address or prefix"):
+        with pytest.raises(PlaneError, match="invalid address or prefix"):
             change(director, deny=("10.5.0.0/16", wrong))
     assert change(director).denied == 1
 
 
-def test_a_file_is_read_anew_and_leaves_what_was_commanded(director: Director) -> None:
+def test_rereading_a_file_keeps_entries_added_by_command(director: Director) -> None:
     change(director, deny=("192.0.2.1",))
     said = read(director, "# bad ones\n10.7.0.0/16 ; why\n\n2001:db8::/32\nnonsense\n10.8.0.0/99\n")
-    assert said == "list: 2 prefixes are denied; 2 lines have no address or prefix, the first is line 5; the other lines count"
+    assert (
+        said == "list: 2 prefixes are denied; 2 lines have no valid address or prefix, starting at line 5; the other lines are "
+        "in effect"
+    )
     assert read(director, "10.7.0.2\n", Access.ALLOW) == "list: 1 prefixes are always allowed"
     assert read(director, "10.9.0.0/16\n", last=False) == ""
     assert read(director, "10.10.0.0/16\n", first=False) == "list: 2 prefixes are denied"
@@ -101,13 +104,13 @@ def test_a_file_is_read_anew_and_leaves_what_was_commanded(director: Director) -
     assert (director.plane.access_counts(), change(director).denied) == ((1, 1), 1)
 
 
-def test_the_next_daemon_finds_what_was_listed(director: Director) -> None:
+def test_access_lists_survive_a_daemon_restart(director: Director) -> None:
     change(director, deny=("192.0.2.0/24", "2001:db8::1"))
     found = AccessLists(director.instance).listings(9)
     assert (found.denied, {each.prefix for each in found.first}) == (2, {"192.0.2.0/24", "2001:db8::1"})
 
 
-def test_a_trace_says_that_a_client_is_denied(director: Director) -> None:
+def test_trace_reports_a_denied_client(director: Director) -> None:
     director.serve()
     flow = Flow(Endpoint(CLIENT[4], CLIENT_PORT), Endpoint(VIRTUAL[4], PORT))
     assert asyncio.run(director.plane.trace(flow)).by is Traced.SCHEDULER
@@ -115,8 +118,8 @@ def test_a_trace_says_that_a_client_is_denied(director: Director) -> None:
     assert asyncio.run(director.plane.trace(flow)).by is Traced.DENIED
 
 
-def test_what_is_denied_is_what_python_would_say(director: Director) -> None:
-    """Random prefixes in a small part of both families, and random clients there."""
+def test_deny_lookup_matches_a_python_model(director: Director) -> None:
+    """Prefixes and clients are chosen at random from a small IPv4 range and a small IPv6 range."""
     chosen = random.Random(5)
 
     def address() -> str:
@@ -139,7 +142,7 @@ def test_what_is_denied_is_what_python_would_say(director: Director) -> None:
 
 
 @pytest.mark.parametrize("prefix", ["0.0.0.0/0", "192.0.2.1", "192.0.2.0/25", "::/0", "2001:db8::/33", "2001:db8::1"])
-def test_a_key_says_its_prefix(prefix: str) -> None:
+def test_prefix_round_trips_through_its_map_key(prefix: str) -> None:
     assert text_of(key_of(prefix.encode())) == prefix
 
 
@@ -154,15 +157,15 @@ def test_a_key_says_its_prefix(prefix: str) -> None:
         (("::/0",), ("2001:db8::7",), ("IPv4",)),
     ],
 )
-def test_it_is_known_when_nobody_is_let_in(
+def test_denying_a_whole_address_family_is_detected(
     director: Director, deny: tuple[str, ...], allow: tuple[str, ...], versions: tuple[str, ...]
 ) -> None:
     director.serve()
     assert change(director, deny=deny, allow=allow).everybody_denied == director.plane.everybody_denied() == versions
-    assert AccessLists(director.instance).listings(0).everybody_denied == versions, "the next daemon knows it too"
+    assert AccessLists(director.instance).listings(0).everybody_denied == versions, "a restarted daemon must detect it too"
     assert "IPv4" not in versions or director.tc(syn(4)).reasons == {Reason.DROP_DENIED: 1}
     assert change(director, forget=deny).everybody_denied == ()
 
 
-def test_a_prefix_with_bits_behind_its_length_is_told(director: Director) -> None:
+def test_prefix_with_host_bits_set_is_reported(director: Director) -> None:
     assert change(director, deny=("192.0.2.7/24", "192.0.2.7", "10.0.0.0/8")).widened == {"192.0.2.7/24": "192.0.2.0/24"}

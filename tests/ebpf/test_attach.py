@@ -1,4 +1,4 @@
-"""Interfaces that come and go: the programs see what arrives at each."""
+"""Attaching the programs to interfaces that are added and removed."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ FRAME = bytes(Ether(dst=ADDRESS) / IP(dst="10.99.0.1") / UDP(dport=9))
 
 
 def make(network: Network, name: str, index: int = 0) -> int:
-    """Make an interface on a cable of its own, and bring it up; return its index, which may be given."""
+    """Create a veth pair, optionally with a given index, bring it up and return its index."""
     with network.inside("director"), netlink() as ip:
         ip.link(
             "add",
@@ -50,7 +50,7 @@ def remove(network: Network, name: str) -> None:
 
 
 def sees(plane: Plane, name: str) -> bool:
-    """Whether the programs count what arrives at an interface."""
+    """Whether the programs count the frames that arrive on an interface."""
     before = sum(plane.reasons().values())
     with plane.network.inside("director"), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as far:
         far.bind((f"{name}-far", 0))
@@ -59,23 +59,23 @@ def sees(plane: Plane, name: str) -> bool:
     return sum(plane.reasons().values()) - before >= FRAMES
 
 
-@pytest.mark.parametrize("restarted", [False, True], ids=["while-it-runs", "while-it-is-away"])
-def test_an_interface_that_is_made_anew_with_its_former_index_gets_the_programs(network: Network, restarted: bool) -> None:
-    with running(network, "anew") as plane:
-        index = make(network, "anew")
+@pytest.mark.parametrize("restarted", [False, True], ids=["daemon-running", "daemon-stopped"])
+def test_interface_recreated_with_the_same_index_gets_the_programs(network: Network, restarted: bool) -> None:
+    with running(network, "recreated") as plane:
+        index = make(network, "recreated")
         plane.observe()
-        assert sees(plane, "anew")
+        assert sees(plane, "recreated")
         if restarted:
             plane._run(plane.plane.close)
-        remove(network, "anew")
-        assert make(network, "anew", index) == index
-        assert not sees(plane, "anew")
+        remove(network, "recreated")
+        assert make(network, "recreated", index) == index
+        assert not sees(plane, "recreated")
         plane.observe()
-        assert sees(plane, "anew")
-        remove(network, "anew")
+        assert sees(plane, "recreated")
+        remove(network, "recreated")
 
 
-def test_interfaces_that_change_too_fast_to_be_listed_lose_no_program(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_interface_dump_keeps_the_programs_attached(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     def changing() -> list[Device]:
         raise NetlinkError(errno.EAGAIN)
 
@@ -86,8 +86,8 @@ def test_interfaces_that_change_too_fast_to_be_listed_lose_no_program(network: N
         assert plane.plane.attachments() == before != ()
 
 
-def test_more_interfaces_than_a_table_has_room_for_are_served(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A container host may have thousands, each of whose other end is elsewhere."""
+def test_interfaces_beyond_the_map_capacity_are_served(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A container host may have thousands of veth interfaces whose peers are in other namespaces."""
     with running(network, "many") as plane:
         assert plane.plane._surroundings is not None
         attacher = plane.plane._surroundings.attacher
@@ -103,7 +103,7 @@ def test_more_interfaces_than_a_table_has_room_for_are_served(network: Network, 
         remove(network, "one-more")
 
 
-def test_the_programs_know_the_address_of_an_interface_with_xdp(network: Network) -> None:
+def test_mac_address_of_an_xdp_interface_is_kept_up_to_date(network: Network) -> None:
     def known(plane: Plane) -> bytes:
         return plane.plane.open()[0].maps["devices"].lookup(index.to_bytes(4, "little"))[1:]
 
@@ -117,8 +117,8 @@ def test_the_programs_know_the_address_of_an_interface_with_xdp(network: Network
             assert known(plane) == bytes.fromhex(address[9:].replace(":", ""))
 
 
-def test_xdp_leaves_to_tc_what_a_container_sends(network: Network) -> None:
-    """Its checksums are left to a device. XDP would send them on as they are."""
+def test_xdp_passes_container_traffic_to_tc(network: Network) -> None:
+    """A container leaves its checksums to offload, and XDP would forward them incomplete."""
     key = ServiceKey(Protocol.UDP, Endpoint(VIRTUAL, PORT))
     with (
         running(network, "container", hooks="xdp") as plane,
@@ -133,13 +133,11 @@ def test_xdp_leaves_to_tc_what_a_container_sends(network: Network) -> None:
             assert server.recv(99) == b"question"
         plane.observe()
         (outside,) = (line for line in plane.plane.attachments() if line.startswith("outside"))
-        assert outside.endswith("(XDP leaves its frames to TC: their checksums are partial)")
+        assert outside.endswith("(XDP passes frames to TC because they have partial checksums)")
 
 
-def test_a_card_keeps_a_program_that_lets_everything_pass_until_the_next_start(
-    network: Network, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Some cards reset their link when they lose a program: a restart would interrupt everything twice."""
+def test_nic_keeps_a_pass_through_xdp_program_until_the_next_start(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Some NICs reset their link when a program is detached, so a restart would interrupt traffic twice."""
     monkeypatch.setattr(attach, "is_card", lambda name: True)
 
     def programs() -> dict[str, int]:
@@ -160,24 +158,24 @@ def test_a_card_keeps_a_program_that_lets_everything_pass_until_the_next_start(
         assert programs()["outside"] == 0
 
 
-def test_hooks_tc_takes_xdp_from_an_interface_that_has_had_it(network: Network) -> None:
+def test_hooks_tc_detaches_a_previous_xdp_program(network: Network) -> None:
     def has_xdp() -> bool:
         with network.inside("director"):
             return any(device.xdp_program for device in devices())
 
-    with running(network, "former-xdp", hooks="xdp") as plane:
+    with running(network, "previous-xdp", hooks="xdp") as plane:
         plane.observe()
         assert has_xdp()
         plane._run(plane.plane.close)
         plane.plane._hooks = "tc"
         plane.observe()
         assert not any("xdp" in line for line in plane.plane.attachments())
-        until(lambda: not has_xdp())  # the kernel frees a link a moment after its pin
+        until(lambda: not has_xdp())  # the kernel frees a link shortly after its pin is removed
 
 
 @pytest.fixture
 def without_tcx(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As before Linux 6.6."""
+    """Simulate a kernel older than Linux 6.6."""
     monkeypatch.setattr(attach, "TCX_INGRESS", 9999)
 
 
@@ -187,7 +185,7 @@ def is_filtered(network: Network, index: int) -> bool:
 
 
 @pytest.mark.usefixtures("without_tcx")
-def test_an_interface_that_becomes_a_port_loses_its_filter(network: Network) -> None:
+def test_interface_added_to_a_bridge_loses_its_filter(network: Network) -> None:
     with running(network, "port") as plane:
         index = make(network, "port")
         plane.observe()
@@ -202,18 +200,18 @@ def test_an_interface_that_becomes_a_port_loses_its_filter(network: Network) -> 
 
 
 @pytest.mark.usefixtures("without_tcx")
-def test_a_stop_without_a_daemon_removes_its_filters_and_no_others(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_without_a_daemon_removes_only_its_own_filters(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     def stop_without_daemon(plane: Plane) -> None:
         plane._run(plane.plane.close)
         monkeypatch.setattr(registry, "pin_folder", lambda _: plane.path)
         with network.inside("director"):
             assert stop._remove_kept_connections(plane.path)
 
-    with running(network, "former") as former, running(network, "latter") as latter:
+    with running(network, "previous") as former, running(network, "current") as latter:
         with network.inside("director"), netlink() as ip:
             index = index_of(ip, "outside")
         former.observe()
-        latter.observe()  # its filter replaces the former's
+        latter.observe()  # its filter replaces that of the first data plane
         stop_without_daemon(former)
         assert is_filtered(network, index)
         stop_without_daemon(latter)

@@ -42,7 +42,7 @@ PORTS = {(4, TCP_NUMBER): (80, 8080), (4, UDP_NUMBER): (53, 5353), (6, TCP_NUMBE
 
 
 def ones_sum(data: bytes) -> int:
-    """The sum of 16-bit words in one's complement."""
+    """Return the one's complement sum of the 16-bit words."""
     padded = data + b"\0" * (len(data) % 2)
     total = sum(struct.unpack(f"!{len(padded) // 2}H", padded))
     while total >> 16:
@@ -110,7 +110,7 @@ class Model:
     connections: set[Tuple] = field(default_factory=set)
 
     def meets(self, p: Plain) -> tuple[int, bytes | None]:
-        """Verdict and packet; ``ANSWERED`` for something else that goes back, ``None`` for the packet as it was."""
+        """Return the expected verdict and packet: ``ANSWERED`` for a reply from the director, ``None`` if it is unchanged."""
         if p.protocol not in (TCP_NUMBER, UDP_NUMBER) or p.source in ("127.0.0.1", "::1", "224.0.0.5", "ff02::1"):
             return PASS, None
         port, server_port = PORTS[p.family, p.protocol]
@@ -160,14 +160,14 @@ def random_packet(chance: random.Random) -> tuple[Plain, bool]:
 
 
 def between(chance: random.Random, family: int, protocol: int) -> bytes:
-    """IP options, or a header of destination options."""
+    """Return random IPv4 options or an IPv6 destination options header."""
     if family == 4:
         return b"\x01" * 4 * chance.randint(1, 10)
     words = chance.randint(0, 6)
     return bytes([protocol, words, 1, 4 + 8 * words]) + bytes(4 + 8 * words)
 
 
-def test_the_model_makes_packets_as_scapy_does() -> None:
+def test_model_builds_the_same_packets_as_scapy() -> None:
     for family in FAMILIES:
         header = ip(CLIENT[family], VIRTUAL[family], **({"id": 99, "flags": "DF"} if family == 4 else {}))
         tcp = Plain(family, TCP_NUMBER, CLIENT[family], VIRTUAL[family], 7, 80, flags=0x12, payload=b"odd")
@@ -184,7 +184,7 @@ ETHERNETS = {False: (OUTSIDE_MAC, GATEWAY_MAC), True: (INSIDE_MAC, SERVER_MAC)}
 
 
 @pytest.mark.parametrize("seed", range(sized(2, 6)))
-def test_random_packets_are_treated_as_the_model_says(director: Director, seed: int) -> None:
+def test_random_packets_match_the_model(director: Director, seed: int) -> None:
     for (family, number), (port, server_port) in PORTS.items():
         protocol = Protocol.TCP if number == TCP_NUMBER else Protocol.UDP
         director.serve(family, protocol, server(SERVER[family], server_port), port=port)

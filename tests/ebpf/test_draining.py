@@ -1,4 +1,4 @@
-"""A server of weight 0 gets nothing new: not from persistent clients, and not by UDP flows that never end."""
+"""A server with weight 0 receives no new traffic, not even from persistent clients or from long-lived UDP flows."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ ANSWER_LIFE_S = 10
 
 @pytest.fixture
 def service(director: Director) -> Iterator[ServiceKey]:
-    """Two servers, the newest of which gets the first flow."""
+    """A service with two servers. The one added last receives the first flow."""
     director.settings.flags |= SettingFlag.EXPIRE_QUIESCENT
     yield director.serve(4, Protocol.UDP, server(SERVER[4]), server(SECOND[4]), scheduler="rr")
 
 
 def receiver(director: Director) -> str:
-    """Who gets the client's next datagram."""
+    """Send a datagram from the client and return the address of the server that receives it."""
     verdict, frame = director.run(datagram())
     assert verdict == REDIRECT
     return ".".join(map(str, frame[ETHERNET + 16 : ETHERNET + 20]))
@@ -52,14 +52,14 @@ def drain(director: Director, key: ServiceKey, address: str) -> None:
     director.apply(EditServer(key, server(address, weight=0)))
 
 
-def test_a_flow_without_answers_leaves_at_once(director: Director, service: ServiceKey) -> None:
+def test_unanswered_udp_flow_moves_immediately(director: Director, service: ServiceKey) -> None:
     former = receiver(director)
     assert receiver(director) == former
     drain(director, service, former)
     assert receiver(director) != former
 
 
-def test_a_flow_stays_while_its_server_answers(director: Director, service: ServiceKey) -> None:
+def test_udp_flow_stays_while_its_server_replies(director: Director, service: ServiceKey) -> None:
     former = receiver(director)
     answer(director, former)
     drain(director, service, former)
@@ -73,7 +73,7 @@ def test_a_flow_stays_while_its_server_answers(director: Director, service: Serv
     assert receiver(director) != former
 
 
-def test_as_ipvs_has_it_a_flow_stays_for_ever(director: Director, service: ServiceKey) -> None:
+def test_udp_flow_stays_without_expire_quiescent_as_in_ipvs(director: Director, service: ServiceKey) -> None:
     director.settings.flags &= ~SettingFlag.EXPIRE_QUIESCENT
     former = receiver(director)
     drain(director, service, former)
@@ -81,7 +81,7 @@ def test_as_ipvs_has_it_a_flow_stays_for_ever(director: Director, service: Servi
     assert receiver(director) == former
 
 
-def test_by_dr_nobody_sees_answers_and_the_flow_leaves(director: Director) -> None:
+def test_dr_udp_flow_moves_because_replies_are_not_visible(director: Director) -> None:
     director.settings.flags |= SettingFlag.EXPIRE_QUIESCENT
     servers = [server(address, forwarding=Forwarding.DR) for address in (SERVER[4], SECOND[4])]
     key = director.serve(4, Protocol.UDP, *servers, scheduler="rr")
@@ -93,7 +93,7 @@ def test_by_dr_nobody_sees_answers_and_the_flow_leaves(director: Director) -> No
 
 
 @pytest.mark.parametrize(("flags", "moves"), [(("S", "A", "FA"), True), (("S", "A"), False), (("S",), False)], ids=str)
-def test_by_dr_a_port_that_is_used_again_leaves_a_drained_server(director: Director, flags: tuple[str, ...], moves: bool) -> None:
+def test_dr_reused_port_moves_off_a_drained_server(director: Director, flags: tuple[str, ...], moves: bool) -> None:
     servers = [server(address, forwarding=Forwarding.DR) for address in (SERVER[4], SECOND[4])]
     key = director.serve(4, Protocol.TCP, *servers, scheduler="rr")
     for flag in flags:

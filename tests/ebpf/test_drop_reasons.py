@@ -1,4 +1,4 @@
-"""Packets that are not simply forwarded: every reason once, then truncated and malformed frames, and packets of other hosts."""
+"""Packets that are not forwarded normally: each reason counter, truncated and malformed frames, and frames for other hosts."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{
 # -- every reason ------------------------------------------------------------------------------------------------------
 
 ENTRY_BYTES = 48
-"""One of IPv4 with the ring's header, padded."""
+"""Size of an IPv4 sync entry, including the ring buffer's header and padding."""
 
 Provocation = Callable[[Director], tuple[int, dict[Reason, int]]]
 
@@ -74,7 +74,7 @@ def said(director: Director, packet: Packet | bytes, interface: int = 0) -> tupl
 
 
 def to_address(director: Director, address: str) -> tuple[int, dict[Reason, int]]:
-    """A first packet to a server at an address."""
+    """Send a first packet to a service whose server has this address."""
     director.forget_neighbours()
     director.serve(4, Protocol.TCP, server(address))
     return said(director, syn())
@@ -89,7 +89,7 @@ def of_a_moved_service(director: Director, address: str) -> tuple[int, dict[Reas
 
 @contextlib.contextmanager
 def switched_off(family: str, *interfaces: str) -> Iterator[None]:
-    """Interfaces that do not forward."""
+    """Turn off forwarding on these interfaces temporarily."""
     switches = [Path(f"/proc/sys/net/{family}/conf/{interface}/forwarding") for interface in interfaces]
     for switch in switches:
         switch.write_text("0")
@@ -108,7 +108,7 @@ def without_forwarding(director: Director) -> tuple[int, dict[Reason, int]]:
 
 
 def fill(director: Director, key: ServiceKey, state: TcpState = TcpState.ESTABLISHED) -> None:
-    """A table of two buckets without a free slot."""
+    """Limit the table to two buckets and fill all their slots."""
     director.settings.bucket_mask = 1
     port = 1000
     while len(director.entries()) < 16:
@@ -141,7 +141,7 @@ def without_a_local_port(director: Director) -> tuple[int, dict[Reason, int]]:
 
 
 def with_filters(director: Director, interface: int) -> tuple[int, dict[Reason, int]]:
-    """A first packet, or its copy on lo, which no filter has let pass."""
+    """Send a first packet, or its copy on lo, that the firewall has not accepted."""
     director.settings.flags |= SettingFlag.FILTERS
     director.serve()
     director.instance.maps["admissions"].update(bytes(4), bytes(8))  # a test run has the hash 0
@@ -292,7 +292,7 @@ NOT_OF_A_PACKET_AT_TC = {
 }
 
 
-def test_every_reason_is_provoked() -> None:
+def test_every_reason_has_a_trigger() -> None:
     assert set(PROVOCATIONS) == set(Reason) - NOT_OF_A_PACKET_AT_TC
 
 
@@ -303,13 +303,13 @@ def test_a_reason_is_counted_once(director: Director, reason: Reason) -> None:
 
 
 @families
-def test_packets_to_a_server_by_an_unreachable_route_are_dropped(director: Director, family: int) -> None:
+def test_packets_to_a_server_with_an_unreachable_route_are_dropped(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, server(UNREACHABLE[family]))
     assert said(director, syn(family)) == (SHOT, {Reason.DROP_NO_ROUTE: 1})
 
 
 @families
-def test_a_server_on_this_node_gets_its_packets_by_the_stack(director: Director, family: int) -> None:
+def test_packets_to_a_local_server_are_passed_to_the_stack(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, server(LOCAL[family], port=PORT))
     assert director.run(syn(family)) == (PASS, bytes(syn(family)))
 
@@ -325,9 +325,9 @@ def test_packets_to_a_server_without_a_route_are_dropped(director: Director, fam
 
 @families
 @pytest.mark.parametrize("method", [NAT, DR, TUN, FULLNAT], ids=lambda method: method.value)
-def test_interfaces_need_not_forward_where_lo_does(director: Director, family: int, method: Forwarding) -> None:
+def test_forwarding_on_lo_alone_is_sufficient(director: Director, family: int, method: Forwarding) -> None:
     director.serve(family, Protocol.UDP, server(SERVER[family], forwarding=method))
-    fields = {"flags": "DF"} if family == 4 else {}  # else a tunnel's header has a random identification
+    fields = {"flags": "DF"} if family == 4 else {}  # without DF, the tunnel header has a random IP ID
     packet = from_client(ip(CLIENT[family], VIRTUAL[family], **fields) / UDP(sport=CLIENT_PORT, dport=PORT) / b"datagram")
     director.forget_neighbours()
     expected = director.tc(packet)
@@ -342,14 +342,14 @@ def test_interfaces_need_not_forward_where_lo_does(director: Director, family: i
 
 
 @families
-def test_without_forwarding_the_kernels_routes_still_refuse(director: Director, family: int) -> None:
+def test_unreachable_routes_apply_without_interface_forwarding(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, server(UNREACHABLE[family]))
     director.forget_neighbours()
     with switched_off(f"ipv{family}", "outside", "inside"):
         assert said(director, syn(family)) == (SHOT, {Reason.DROP_NO_ROUTE: 1})
 
 
-def test_without_forwarding_a_service_whose_address_has_just_come_waits_all_the_same(director: Director) -> None:
+def test_packets_to_a_just_acquired_vip_are_dropped_without_interface_forwarding(director: Director) -> None:
     director.forget_neighbours()
     with switched_off("ipv4", "outside", "inside"):
         assert of_a_moved_service(director, VIRTUAL[4]) == (SHOT, {Reason.DROP_NOT_YET: 1})
@@ -358,7 +358,7 @@ def test_without_forwarding_a_service_whose_address_has_just_come_waits_all_the_
 # -- frames and headers ------------------------------------------------------------------------------------------------
 
 PASSED_UNSEEN = {
-    "another machine's": Ether(src=GATEWAY_MAC, dst="02:00:00:00:09:09") / syn()[IP],
+    "another host": Ether(src=GATEWAY_MAC, dst="02:00:00:00:09:09") / syn()[IP],
     "multicast": Ether(src=GATEWAY_MAC, dst="01:00:5e:00:00:12") / syn()[IP],
     "broadcast": Ether(src=GATEWAY_MAC, dst="ff:ff:ff:ff:ff:ff") / syn()[IP],
 }
@@ -387,13 +387,13 @@ def of_both(addresses: dict[int, tuple[str, ...]]) -> list[tuple[int, str]]:
 
 
 @pytest.mark.parametrize(("family", "client"), of_both(MARTIANS))
-def test_a_source_that_no_client_can_have_is_passed_to_the_stack(director: Director, family: int, client: str) -> None:
+def test_martian_source_is_passed_to_the_stack(director: Director, family: int, client: str) -> None:
     director.serve(family)
     assert said(director, syn(family, client=client)) == (PASS, {Reason.PASS_MARTIAN: 1})
 
 
 @pytest.mark.parametrize(("family", "client"), of_both(HONEST))
-def test_a_source_beside_them_is_served(director: Director, family: int, client: str) -> None:
+def test_source_next_to_a_martian_range_is_served(director: Director, family: int, client: str) -> None:
     director.serve(family)
     assert director.run(syn(family, client=client))[0] == REDIRECT
 
@@ -424,7 +424,7 @@ CROOKED = {
     "IPv6 longer than the frame": IPv6(src=CLIENT[6], dst=VIRTUAL[6], plen=21) / TCP(dport=PORT, flags="S"),
     "TCP header of 16 bytes": IP(src=CLIENT[4], dst=VIRTUAL[4]) / TCP(dport=PORT, flags="S", dataofs=4),
     "TCP header of 16 bytes in IPv6": IPv6(src=CLIENT[6], dst=VIRTUAL[6]) / TCP(dport=PORT, flags="S", dataofs=4),
-    "extension header that never ends": IPv6(src=CLIENT[6], dst=VIRTUAL[6]) / IPv6ExtHdrHopByHop(len=255) / TCP(dport=PORT),
+    "truncated extension header": IPv6(src=CLIENT[6], dst=VIRTUAL[6]) / IPv6ExtHdrHopByHop(len=255) / TCP(dport=PORT),
 }
 
 
@@ -436,7 +436,7 @@ def test_a_malformed_packet_is_passed_to_the_stack(director: Director, packet: P
     assert (ran.verdict, ran.packet, ran.reasons) == (PASS, bytes(packet), {Reason.PASS_MALFORMED: 1})
 
 
-def test_more_extension_headers_than_honest_traffic_has_are_passed_to_the_stack(director: Director) -> None:
+def test_too_many_extension_headers_are_passed_to_the_stack(director: Director) -> None:
     director.serve(6)
     packet = IPv6(src=CLIENT[6], dst=VIRTUAL[6])
     for _ in range(7):
@@ -446,7 +446,7 @@ def test_more_extension_headers_than_honest_traffic_has_are_passed_to_the_stack(
 
 
 @pytest.mark.parametrize("inner", [UDP, TCP], ids=["UDP", "TCP"])
-def test_extension_headers_are_not_read_from_where_they_are_not(director: Director, inner: type[Packet]) -> None:
+def test_decoy_header_inside_a_long_extension_header_is_not_parsed(director: Director, inner: type[Packet]) -> None:
     protocol = Protocol.TCP if inner is TCP else Protocol.UDP
     director.serve(6, protocol)
     director.serve(6, protocol, port=81)
@@ -462,17 +462,17 @@ def test_extension_headers_are_not_read_from_where_they_are_not(director: Direct
 
 @families
 @pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
-def test_a_clients_port_of_ftp_data_is_never_scheduled(director: Director, family: int, protocol: Protocol) -> None:
+def test_ftp_data_source_port_is_never_scheduled(director: Director, family: int, protocol: Protocol) -> None:
     director.serve(family, protocol)
     packet = syn(family, 20) if protocol is Protocol.TCP else datagram(family, 20)
     assert said(director, packet) == (PASS, {Reason.PASS_FTP_DATA: 1})
 
 
-# -- truncated frames---------------------------------------------------------------------------------------------------
+# -- truncated frames --------------------------------------------------------------------------------------------------
 
 
 def error(family: int) -> Packet:
-    """An error about a reply of the service."""
+    """Return an ICMP error about a reply from the service."""
     header = ip("10.1.0.2" if family == 4 else "fd00:1::2", VIRTUAL[family])
     answer = ip(VIRTUAL[family], CLIENT[family]) / UDP(sport=PORT, dport=CLIENT_PORT) / b"stream"
     return from_client(header / (ICMP(type=3, code=3) if family == 4 else ICMPv6DestUnreach(code=4)) / answer)
@@ -496,7 +496,7 @@ def with_connections(director: Director, family: int) -> None:
 
 
 def shortest(family: int) -> int:
-    """Frames below this are refused by the kernel's test run itself."""
+    """Return the minimum frame length that the kernel accepts for a test run."""
     return ETHERNET + (20 if family == 4 else 40)
 
 
@@ -516,7 +516,7 @@ def test_a_frame_truncated_anywhere_is_passed_to_the_stack(
 
 
 def with_length(frame: bytes, family: int, length: int) -> bytes:
-    """The frame whose IP header says that the packet has that many bytes."""
+    """Return the frame with the packet length in its IP header set to ``length``."""
     packet = (IP if family == 4 else IPv6)(frame[ETHERNET:])
     if family == 4:
         packet.len = length
@@ -546,7 +546,7 @@ def test_a_packet_that_ends_within_its_transport_header_is_passed_to_the_stack(
 
 @families
 @pytest.mark.parametrize("name", HEADERS)
-def test_the_padding_of_a_frame_is_no_transport_header(director: Director, family: int, name: str) -> None:
+def test_frame_padding_is_not_parsed_as_a_transport_header(director: Director, family: int, name: str) -> None:
     with_connections(director, family)
     whole = bytes(WHOLE[name](family))
     for size in range(1, HEADERS[name]):
@@ -567,7 +567,7 @@ def test_a_tcp_header_longer_than_its_packet_is_passed_to_the_stack(director: Di
 # -- slots -------------------------------------------------------------------------------------------------------------
 
 
-def test_a_new_connection_takes_the_slot_of_a_half_open_one_and_its_count(director: Director) -> None:
+def test_new_connection_evicts_a_half_open_one_and_updates_the_counters(director: Director) -> None:
     key = director.serve()
     fill(director, key, TcpState.SYN_RECV)
     assert director.run(syn())[0] == REDIRECT
@@ -576,7 +576,7 @@ def test_a_new_connection_takes_the_slot_of_a_half_open_one_and_its_count(direct
 
 
 @pytest.mark.parametrize("state", [TcpState.TIME_WAIT, TcpState.CLOSE], ids=lambda state: state.name)
-def test_a_closed_connection_gives_its_slot_before_a_half_open_one(director: Director, state: TcpState) -> None:
+def test_closed_connection_is_evicted_before_a_half_open_one(director: Director, state: TcpState) -> None:
     key = director.serve()
     director.settings.bucket_mask = 1
     port = 1000
@@ -591,14 +591,14 @@ def test_a_closed_connection_gives_its_slot_before_a_half_open_one(director: Dir
 
 
 @pytest.mark.parametrize("state", [TcpState.ESTABLISHED, TcpState.CLOSE_WAIT, TcpState.FIN_WAIT], ids=lambda state: state.name)
-def test_no_open_connection_gives_its_slot(director: Director, state: TcpState) -> None:
+def test_open_connections_are_never_evicted(director: Director, state: TcpState) -> None:
     fill(director, director.serve(), state)
     before = {bytes(entry) for _, entry in director.entries()}
     assert said(director, syn()) == (SHOT, {Reason.DROP_TABLE_FULL: 1})
     assert {bytes(entry) for _, entry in director.entries()} == before
 
 
-def test_an_expired_connection_gives_its_slot_first(director: Director) -> None:
+def test_expired_connection_is_replaced_first(director: Director) -> None:
     key = director.serve()
     director.settings.bucket_mask = 1
     port = 1000
@@ -613,7 +613,7 @@ def test_an_expired_connection_gives_its_slot_first(director: Director) -> None:
     assert director.server(key).active == 16
 
 
-def test_insert_into_a_full_table_reports_no_room(director: Director) -> None:
+def test_insert_into_a_full_table_returns_no_slot(director: Director) -> None:
     key = director.serve()
     fill(director, key)
     assert director.insert(key, client_port=9) == NOWHERE
@@ -628,11 +628,11 @@ def warnings(director: Director) -> list[str]:
     return [notice.text for notice in director.plane.events() if notice.about]
 
 
-def test_a_full_table_is_reported_as_long_as_it_drops(director: Director) -> None:
+def test_full_table_is_reported_while_it_causes_drops(director: Director) -> None:
     warnings(director)
     with_a_full_table(director)
     (line,) = warnings(director)
-    assert re.fullmatch(r"\d+ new connections dropped, the table is full: raise connection_table_size", line)
+    assert re.fullmatch(r"\d+ new connections dropped because the connection table is full: raise connection_table_size", line)
     director.run(syn(port=33_333))
-    assert warnings(director) == ["1 new connections dropped, the table is full: raise connection_table_size"]
+    assert warnings(director) == ["1 new connections dropped because the connection table is full: raise connection_table_size"]
     assert warnings(director) == []

@@ -58,7 +58,7 @@ def clients(family: int, payload: bytes) -> list[Packet]:
 
 
 def put_together(frames: Iterable[bytes], family: int) -> bytes:
-    """The payload of the fragments in order of offset; nothing may be missing or duplicated."""
+    """Reassemble the payload in order of offset, and assert that no part is missing or duplicated."""
     if family == 4:
         parts = sorted((part.frag, bytes(part.payload)) for part in (IP(frame[ETHERNET:]) for frame in frames))
         assert sum(IP(frame[ETHERNET:]).flags.MF for frame in frames) == len(parts) - 1
@@ -78,7 +78,7 @@ def ends(frame: bytes, family: int) -> tuple[str, str, int]:
 
 
 def arrive(director: Director, frames: Sequence[Packet | bytes], interface: int = 0) -> tuple[list[bytes], dict[Reason, int]]:
-    """Run frames one after the other, and again those that the program sends to the ingress; return output and reasons."""
+    """Run the frames in order, including those that the program reinjects. Return the output frames and the reasons."""
     waiting, left, counted = [bytes(frame) for frame in frames], [], dict[Reason, int]()
     with director.returning(interface) as returned:
         while waiting:
@@ -88,7 +88,7 @@ def arrive(director: Director, frames: Sequence[Packet | bytes], interface: int 
             if ran.verdict == REDIRECT:
                 left.append(ran.frame)
                 continue
-            assert (ran.verdict, len(ran.reasons)) == (SHOT, 1), "nothing is passed to the stack"
+            assert (ran.verdict, len(ran.reasons)) == (SHOT, 1), "no frame may be passed to the stack"
             waiting[:0] = returned()
     return left, counted
 
@@ -125,7 +125,7 @@ def test_a_clients_fragments_reach_the_server_in_any_order(
 @families
 @translations
 @orders
-def test_a_servers_fragments_leave_from_the_virtual_address_in_any_order(
+def test_server_fragments_are_translated_to_the_vip_in_any_order(
     director: Director, family: int, method: Forwarding, order: tuple[int, ...]
 ) -> None:
     director.serve(family, Protocol.UDP, server(SERVER[family], forwarding=method))
@@ -173,7 +173,7 @@ def test_one_packet_scheduling_keeps_a_datagram_together(director: Director, fam
     assert not director.entries()
 
 
-def test_a_later_fragment_under_one_packet_scheduling_does_not_go_to_a_server_that_was_removed(director: Director) -> None:
+def test_one_packet_scheduling_drops_a_later_fragment_for_a_removed_server(director: Director) -> None:
     key = director.serve(4, Protocol.UDP, one_packet=True)
     first, later, _ = pieces(ip(CLIENT[4], VIRTUAL[4]) / UDP(sport=CLIENT_PORT, dport=PORT) / BIG)
     assert director.run(from_client(first))[0] == REDIRECT
@@ -194,8 +194,8 @@ def test_the_largest_datagram_arrives_in_reverse_order(director: Director, famil
     assert reasons == {Reason.AGAIN_HELD: len(parts) - 1, Reason.AGAIN_RELEASED: 1}
 
 
-def test_a_fragment_behind_ipv6_options_follows_its_first(director: Director) -> None:
-    """A later fragment's own header says options; only the first one has the protocol after them."""
+def test_later_fragment_with_ipv6_options_follows_the_first(director: Director) -> None:
+    """The next header of a later fragment is the options header; only the first fragment names the transport protocol."""
     director.serve(6, Protocol.UDP)
     assert director.run(datagram(6))[0] == REDIRECT
     transport = IPv6ExtHdrDestOpt() / UDP(sport=SERVER_PORT, dport=CLIENT_PORT) / BIG
@@ -208,7 +208,7 @@ def test_a_fragment_behind_ipv6_options_follows_its_first(director: Director) ->
     assert {ends(frame, 6) for frame in frames} == {(VIRTUAL[6], CLIENT[6], 63)}
 
 
-# -- what is held ------------------------------------------------------------------------------------------------------
+# -- held fragments ----------------------------------------------------------------------------------------------------
 
 
 def later_of(family: int, source: str = "", destination: str = "") -> Packet:
@@ -217,7 +217,7 @@ def later_of(family: int, source: str = "", destination: str = "") -> Packet:
 
 
 @families
-def test_a_servers_fragment_before_its_first_never_reaches_the_stack(director: Director, family: int) -> None:
+def test_early_server_fragment_never_reaches_the_stack(director: Director, family: int) -> None:
     director.serve(family, Protocol.UDP)
     ran = director.tc(from_server(later_of(family, SERVER[family], CLIENT[family])), director.inside)
     assert (ran.verdict, ran.reasons) == (SHOT, HELD)
@@ -244,14 +244,14 @@ def test_a_fragment_that_is_too_large_to_be_held_is_dropped(director: Director, 
     assert (ran.verdict, ran.reasons) == (SHOT, HELD if length + ETHERNET <= 2048 else {Reason.DROP_FRAGMENT: 1})
 
 
-def test_no_more_fragments_are_held_than_a_datagram_can_have(director: Director) -> None:
+def test_at_most_64_fragments_of_a_datagram_are_held(director: Director) -> None:
     director.serve(4, Protocol.UDP)
     later = from_client(later_of(4))
     assert [director.tc(later).reasons for _ in range(65)] == [HELD] * 64 + [{Reason.DROP_FRAGMENT: 1}]
 
 
 def test_a_fragment_is_held_for_two_seconds(director: Director) -> None:
-    """After that another datagram may have its identification."""
+    """After that time, another datagram may reuse the IP ID."""
     director.serve(4, Protocol.UDP)
     first, later, _ = map(from_client, pieces(ip(CLIENT[4], VIRTUAL[4]) / UDP(sport=CLIENT_PORT, dport=PORT) / BIG))
     for age_s, outcome in ((1, SHOT), (3, REDIRECT)):
@@ -305,7 +305,7 @@ def test_fragments_of_different_packets_are_kept_apart(director: Director) -> No
     assert director.run(from_client(later))[0] == REDIRECT
 
 
-# -- what is not balanced ----------------------------------------------------------------------------------------------
+# -- traffic without service -------------------------------------------------------------------------------------------
 
 
 def test_fragments_to_a_port_without_a_service_are_passed_to_the_stack(director: Director) -> None:
@@ -348,7 +348,7 @@ def test_a_later_fragment_whose_ttl_expires_is_dropped_without_an_error(director
 
 @pytest.mark.parametrize("side", ["client", "server"])
 def test_a_first_fragment_too_short_for_its_ports_is_dropped(director: Director, side: str) -> None:
-    """A receiver would reassemble ports that were never checked (RFC 1858), or see the server's address."""
+    """Otherwise a receiver could reassemble ports that were never checked (RFC 1858), or see the server's address."""
     director.serve()
     ends_of = {"client": (CLIENT[4], VIRTUAL[4]), "server": (SERVER[4], CLIENT[4])}[side]
     packet = IP(src=ends_of[0], dst=ends_of[1], flags="MF", proto=6) / bytes(8)
@@ -387,7 +387,7 @@ def test_a_clients_packet_above_the_mtu_is_fragmented(director: Director, method
     assert reasons == {Reason.AGAIN_CUT: 1}
 
 
-def test_a_datagram_without_checksum_is_fragmented_and_has_none(director: Director) -> None:
+def test_datagram_without_checksum_has_none_after_fragmentation(director: Director) -> None:
     director.serve(4, Protocol.UDP, server(NARROW[4]))
     packet = ip(CLIENT[4], VIRTUAL[4]) / UDP(sport=CLIENT_PORT, dport=PORT, chksum=0) / payload_of(1400)
     frames, _ = arrive(director, [from_client(packet)])
@@ -459,7 +459,7 @@ def test_a_packet_that_cannot_be_fragmented_gets_an_error(director: Director) ->
 
 
 def test_any_ipv6_fragment_too_big_for_a_tunnel_gets_an_error(director: Director) -> None:
-    """Routers do not fragment IPv6; the sender does after the error."""
+    """Routers do not fragment IPv6 packets; the sender does so after it receives the error."""
     director.serve(6, Protocol.UDP, server(SERVER[6], forwarding=TUN))
     packet = IPv6(src=CLIENT[6], dst=VIRTUAL[6]) / IPv6ExtHdrFragment(id=1) / UDP(sport=CLIENT_PORT, dport=PORT) / bytes(4000)
     for part in fragment6(packet, 1500)[:2]:

@@ -1,4 +1,4 @@
-"""Tables that former releases left are adopted whole, whatever their maps were called."""
+"""Maps that previous releases left pinned are adopted completely, even if they have old names."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SERVER = Endpoint("10.0.0.11", 8080)
 
 @pytest.fixture
 def path(ebpf: None) -> Iterator[Path]:
-    folder = ROOT / "relevo" / f"former-{os.getpid()}"
+    folder = ROOT / "relevo" / f"legacy-{os.getpid()}"
     yield folder
     remove_pins(folder)
 
@@ -43,7 +43,7 @@ def with_a_connection(path: Path) -> None:
 
 
 @pytest.mark.parametrize("version", RENAMED)
-def test_a_former_layout_keeps_services_and_connections(path: Path, version: int) -> None:
+def test_previous_layout_keeps_services_and_connections(path: Path, version: int) -> None:
     with_a_connection(path)
     plane = EbpfPlane(path, SMALL, attach=False)
     instance, _ = plane.open()
@@ -59,7 +59,7 @@ def test_a_former_layout_keeps_services_and_connections(path: Path, version: int
     asyncio.run(asked.remove())
 
 
-def test_a_layout_that_nobody_knows_is_made_anew(path: Path) -> None:
+def test_unknown_layout_is_recreated(path: Path) -> None:
     with_a_connection(path)
     plane = EbpfPlane(path, SMALL, attach=False)
     instance, _ = plane.open()

@@ -1,4 +1,4 @@
-"""A node that is director and real server, and addresses of the node that change."""
+"""A node that is both director and real server, and changes to the node's addresses."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def listening() -> Iterator[None]:
 
 @pytest.fixture
 def backup(director: Director) -> Director:
-    """A director whose virtual address is with another one, and which serves itself by DR."""
+    """A director that is also one of its own DR real servers, while another node has the VIP."""
     key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[4], PORT))
     servers = [server(address, forwarding=Forwarding.DR) for address in (LOCAL[4], SERVER[4])]
     director.apply(AddService(ServiceEntry(key=key)), *(AddServer(key, each) for each in servers))
@@ -39,26 +39,26 @@ def sent(director: Director, flags: str) -> tuple[int, dict[Reason, int]]:
     return ran.verdict, ran.reasons
 
 
-def test_a_backup_serves_what_the_active_director_sends_it(backup: Director) -> None:
+def test_backup_serves_packets_forwarded_by_the_master(backup: Director) -> None:
     assert backup.settings.flags & SettingFlag.SERVES_ITSELF
     with listening():
         assert sent(backup, "S") == (PASS, {Reason.PASS_CLOSED: 1})
 
 
 @pytest.mark.parametrize("flags", ["S", "A"])
-def test_what_no_socket_expects_waits_for_the_takeover(backup: Director, flags: str) -> None:
-    """The kernel would reset a connection to the other server, whose packets come here a moment before the plane has opened."""
+def test_packet_without_a_matching_socket_is_dropped_until_takeover(backup: Director, flags: str) -> None:
+    """These packets arrive just before the data plane opens the service. The kernel would reset another server's connection."""
     with listening() if flags == "A" else contextlib.nullcontext():
         assert sent(backup, flags) == (SHOT, {Reason.DROP_NOT_YET: 1})
 
 
-def test_a_director_that_serves_nobody_itself_drops_them_all(backup: Director) -> None:
+def test_backup_without_a_local_server_drops_all_packets(backup: Director) -> None:
     backup.settings.flags &= ~SettingFlag.SERVES_ITSELF
     with listening():
         assert sent(backup, "S") == (SHOT, {Reason.DROP_NOT_YET: 1})
 
 
-def test_the_source_for_servers_follows_the_nodes_address(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snat_source_follows_the_node_address(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
     key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=Forwarding.FULLNAT))
     before = director.server(key).snat_first
     monkeypatch.setattr(director.table, "_source_towards", lambda address: "10.2.0.77")

@@ -1,4 +1,4 @@
-"""FULLNAT between IPv4 and IPv6: single packets beside what scapy builds, then traffic that the kernel's stacks judge."""
+"""FULLNAT between IPv4 and IPv6: single packets compared with scapy's, then real traffic between the kernel's stacks."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def assert_sent(outcome, expected):
 
 
 def opened(director, front, back, address=SERVER):
-    """Open a UDP flow; return the port by which its server knows the client."""
+    """Open a UDP flow and return the source port that the server sees."""
     director.serve(front, Protocol.UDP, p.server(address[back], forwarding=Forwarding.FULLNAT))
     assert director.tc(p.datagram(front)).verdict == p.REDIRECT
     return p.local_port(director.connection())
@@ -87,7 +87,7 @@ def test_a_datagram_without_a_checksum_gets_one_for_ipv6(director, front, back, 
     assert_sent(director.tc(came, director.outside if front == 4 else director.inside), expected)
 
 
-def test_a_sender_is_told_the_mtu_that_its_own_version_has_on_the_route(director, front, back):
+def test_too_big_error_has_the_mtu_for_the_senders_ip_version(director, front, back):
     opened(director, front, back, p.NARROW)
     mtu = p.NARROW_MTU + (20 if front == 6 else -20)
     header = IPv6(src=CLIENT[6], dst=VIRTUAL[6]) if front == 6 else IP(src=CLIENT[4], dst=VIRTUAL[4], flags="DF")
@@ -103,12 +103,12 @@ ERRORS = {
     "no port": {4: ICMP(type=3, code=3), 6: ICMPv6DestUnreach(code=4)},
     "prohibited": {4: ICMP(type=3, code=10), 6: ICMPv6DestUnreach(code=1)},
     "no host": {4: ICMP(type=3, code=1), 6: ICMPv6DestUnreach(code=0)},
-    "too far": {4: ICMP(type=11), 6: ICMPv6TimeExceeded()},
+    "time exceeded": {4: ICMP(type=11), 6: ICMPv6TimeExceeded()},
 }
 
 
 @pytest.mark.parametrize("name", ERRORS)
-def test_an_error_reaches_the_sender_in_its_own_version(director, front, back, name):
+def test_icmp_error_is_translated_to_the_senders_ip_version(director, front, back, name):
     port = opened(director, front, back)
 
     def error(version, sender, ttl, source, destination, source_port, destination_port, payload=b""):
@@ -124,7 +124,7 @@ def test_an_error_reaches_the_sender_in_its_own_version(director, front, back, n
     assert_sent(director.tc(from_server(came), director.inside), expected)
 
 
-def test_an_error_about_a_header_that_the_server_never_wrote_is_left_to_the_stack(director, front, back):
+def test_parameter_problem_error_is_passed_to_the_stack(director, front, back):
     opened(director, front, back)
     quoted = of_version(front, VIRTUAL[front], CLIENT[front]) / UDP(sport=PORT, dport=CLIENT_PORT)
     problem = ICMP(type=12) if front == 4 else ICMPv6ParamProblem()
@@ -133,7 +133,7 @@ def test_an_error_about_a_header_that_the_server_never_wrote_is_left_to_the_stac
     assert (outcome.verdict, outcome.frame) == (p.PASS, bytes(came))
 
 
-def test_a_datagram_that_is_scheduled_alone_comes_from_the_director(director, front, back):
+def test_one_packet_datagram_has_the_directors_source_address(director, front, back):
     director.serve(front, Protocol.UDP, p.server(SERVER[back], forwarding=Forwarding.FULLNAT), one_packet=True)
     expected = of_version(back, LOCAL[back], SERVER[back], 63) / UDP(sport=CLIENT_PORT, dport=SERVER_PORT) / b"datagram"
     assert_sent(director.tc(p.datagram(front)), expected)
@@ -152,7 +152,7 @@ def test_xdp_leaves_the_packet_to_tc(director, front, back):
 def connected(
     network: Network, plane: Plane, protocol, front, back, client="client", server="servers"
 ) -> Iterator[socket.socket]:
-    """A client of a service whose only server echoes; without a ``server``, nothing listens at its port."""
+    """Yield a client of a service with one echo server. If ``server`` is empty, nothing listens on the server's port."""
     key = ServiceKey(protocol, Endpoint(VIRTUAL[front], next(ports)))
     endpoint = Endpoint((LOCAL if server == "director" else SERVER)[back], next(ports))
     entry = ServerEntry(endpoint=endpoint, forwarding=Forwarding.FULLNAT)
@@ -176,13 +176,13 @@ def assert_echoed(sock, back):
 
 
 @pytest.mark.parametrize(("client", "server"), [("client", "servers"), ("director", "servers"), ("client", "director")])
-def test_a_megabyte_goes_there_and_back(network, plane, front, back, client, server):
+def test_one_megabyte_is_echoed(network, plane, front, back, client, server):
     with connected(network, plane, Protocol.TCP, front, back, client, server) as sock:
         assert_echoed(sock, back)
 
 
 @pytest.mark.parametrize("narrow", ["outside", "inside"])
-def test_both_ends_learn_of_a_narrow_link(network, plane, front, back, narrow):
+def test_path_mtu_discovery_works_in_both_directions(network, plane, front, back, narrow):
     with network.inside("director"), netlink() as ip:
         target = {"outside": p.GATEWAY[front], "inside": SERVER[back]}[narrow]
         route = {"dst": f"{target}/{128 if ':' in target else 32}", "oif": index_of(ip, narrow)}
@@ -201,14 +201,14 @@ def test_a_datagram_of_any_size_is_answered(network, plane, front, back, size):
         assert sock.recv(1 << 16) == f"A {LOCAL[back]}\n".encode() + PAYLOAD[:size]
 
 
-def test_a_client_hears_that_nothing_listens_at_the_server(network, plane, front, back):
+def test_closed_server_port_is_reported_to_the_client(network, plane, front, back):
     with connected(network, plane, Protocol.UDP, front, back, server="") as sock:
-        sock.send(b"anybody?")
+        sock.send(b"request")
         with pytest.raises(ConnectionRefusedError):
             sock.recv(100)
 
 
-def test_what_cannot_cross_is_refused(plane, front, back):
+def test_servers_that_cannot_be_translated_are_rejected(plane, front, back):
     key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL[front], next(ports)))
     by_nat = ServerEntry(endpoint=Endpoint(SERVER[back], PORT))
     loopback = ServerEntry(endpoint=Endpoint("::1" if back == 6 else "127.0.0.1", PORT), forwarding=Forwarding.FULLNAT)

@@ -1,4 +1,4 @@
-"""New connections: service and server, persistence, thresholds, local ports; and what is left after their end."""
+"""New connections: service lookup, scheduling, persistence, thresholds and local ports, and the clean-up after they end."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def picked(director: Director, packet: Packet | bytes) -> str:
 
 
 def destination(frame: bytes) -> str:
-    """Where a frame is sent."""
+    """Return the destination address of a frame."""
     six = frame[ETHERNET] >> 4 == 6
     return str(ip_address(frame[ETHERNET + 24 : ETHERNET + 40] if six else frame[ETHERNET + 16 : ETHERNET + 20]))
 
@@ -98,7 +98,7 @@ def destination(frame: bytes) -> str:
 
 @families
 @pytest.mark.parametrize("method", list(Forwarding), ids=lambda method: method.value)
-def test_the_entry_of_a_new_connection(director: Director, family: int, method: Forwarding) -> None:
+def test_new_connection_entry_has_the_expected_fields(director: Director, family: int, method: Forwarding) -> None:
     key = director.serve(family, Protocol.TCP, server(SERVER[family], forwarding=method))
     director.run(syn(family))
     entry = director.connection()
@@ -113,7 +113,7 @@ def test_the_entry_of_a_new_connection(director: Director, family: int, method: 
 
 
 @families
-def test_a_service_is_found_by_its_protocol_address_and_port_before_every_port(director: Director, family: int) -> None:
+def test_service_with_an_exact_port_wins_over_a_wildcard_port(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, server(SERVER[family]), port=0, persistence_timeout_s=60)
     director.serve(family, Protocol.TCP, server(SECOND[family]))
     header = ip(CLIENT[family], VIRTUAL[family])
@@ -122,7 +122,7 @@ def test_a_service_is_found_by_its_protocol_address_and_port_before_every_port(d
     assert director.run(datagram(family))[0] == PASS
 
 
-def test_one_client_may_have_a_connection_by_each_protocol(director: Director) -> None:
+def test_client_can_have_one_connection_per_protocol(director: Director) -> None:
     director.serve(4, Protocol.TCP)
     director.serve(4, Protocol.UDP)
     assert [director.run(packet)[0] for packet in (syn(), datagram())] == [REDIRECT, REDIRECT]
@@ -210,13 +210,13 @@ def test_a_firewall_mark_service_serves_any_address_port_and_protocol(director: 
 
 
 @pytest.mark.parametrize(("persistence_s", "port"), [(0, SERVER_PORT), (60, PORT)])
-def test_a_marks_server_has_a_port_of_its_own_only_without_persistence(director: Director, persistence_s: int, port: int) -> None:
+def test_fwmark_server_port_is_used_only_without_persistence(director: Director, persistence_s: int, port: int) -> None:
     serve_mark(director, 4, persistence_timeout_s=persistence_s)
     _, frame = director.run(syn(), mark=7)
     assert int.from_bytes(frame[ETHERNET + 22 : ETHERNET + 24], "big") == port
 
 
-def test_later_packets_of_a_marks_connection_need_no_mark(director: Director) -> None:
+def test_later_packets_of_a_fwmark_connection_need_no_mark(director: Director) -> None:
     serve_mark(director, 4)
     director.run(syn(), mark=7)
     assert director.run(syn(flags="A"))[0] == REDIRECT
@@ -224,7 +224,7 @@ def test_later_packets_of_a_marks_connection_need_no_mark(director: Director) ->
 
 
 @pytest.mark.parametrize("method", [NAT, FULLNAT], ids=lambda method: method.value)
-def test_an_answer_that_has_the_mark_too_opens_no_connection(director: Director, method: Forwarding) -> None:
+def test_marked_reply_opens_no_connection(director: Director, method: Forwarding) -> None:
     serve_mark(director, 4, server(SERVER[4], forwarding=method))
     director.run(syn(), mark=7)
     address, port = (LOCAL[4], local_port(director.connection())) if method is FULLNAT else (CLIENT[4], CLIENT_PORT)
@@ -234,7 +234,7 @@ def test_an_answer_that_has_the_mark_too_opens_no_connection(director: Director,
 
 
 @families
-def test_a_marks_template_holds_for_every_port(director: Director, family: int) -> None:
+def test_fwmark_template_applies_to_every_port(director: Director, family: int) -> None:
     both = (server(SERVER[family], port=0), server(SECOND[family], port=0))
     serve_mark(director, family, *both, scheduler="rr", persistence_timeout_s=60)
     seen = set()
@@ -291,7 +291,7 @@ MASKS = {
 )
 @pytest.mark.parametrize("port", [PORT, 0], ids=["one-port", "every-port"])
 @pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
-def test_a_template_is_kept_by_masked_client_and_service(
+def test_template_is_keyed_by_masked_client_and_service(
     director: Director, family: int, prefix: int, client: str, masked: str, port: int, protocol: Protocol
 ) -> None:
     key = director.serve(family, protocol, port=port, persistence_timeout_s=77, persistence_granularity=prefix)
@@ -335,7 +335,7 @@ def other(address: str) -> str:
 
 
 @pytest.mark.parametrize("expire", [False, True], ids=["keeps", "expire-quiescent"])
-def test_a_template_of_a_server_of_no_weight(director: Director, expire: bool) -> None:
+def test_template_of_a_weight_0_server_is_used_unless_expire_quiescent(director: Director, expire: bool) -> None:
     director.settings.flags |= SettingFlag.EXPIRE_QUIESCENT if expire else 0
     key = persistent(director)
     first = picked(director, syn(port=1001))
@@ -365,7 +365,7 @@ def test_a_template_counts_its_connections_and_is_freed_with_the_last(director: 
     assert shown.state == "ASSURED"
 
 
-def test_a_template_of_datagrams_is_assured_by_a_reply(director: Director) -> None:
+def test_udp_template_is_assured_by_a_reply(director: Director) -> None:
     director.serve(4, Protocol.UDP, server(SERVER[4]), persistence_timeout_s=60)
     answer = from_server(ip(SERVER[4], CLIENT[4]) / UDP(sport=SERVER_PORT, dport=CLIENT_PORT) / Raw(b"answer"))
     for packet, interface, assured in ((datagram(), director.outside, 0), (answer, director.inside, ConnectionFlag.ASSURED)):
@@ -374,7 +374,7 @@ def test_a_template_of_datagrams_is_assured_by_a_reply(director: Director) -> No
         assert template.flags & ConnectionFlag.ASSURED == assured
 
 
-def test_only_a_new_connection_restarts_a_templates_time_out(director: Director) -> None:
+def test_only_a_new_connection_restarts_the_template_timeout(director: Director) -> None:
     key = persistent(director)
     director.run(syn(port=1001))
     director.service(key).persistence = 500 * director.settings.hz
@@ -422,7 +422,7 @@ def test_a_server_takes_connections_up_to_the_upper_and_again_below_the_lower_th
     assert picked(director, syn(port=999)) == SERVER[4]
 
 
-def test_a_client_with_a_template_may_pass_the_threshold(director: Director) -> None:
+def test_client_with_a_template_may_exceed_the_threshold(director: Director) -> None:
     director.serve(4, Protocol.TCP, server(SERVER[4], upper_threshold=1), persistence_timeout_s=60)
     assert [picked(director, syn(port=port)) for port in (1001, 1002)] == [SERVER[4]] * 2
     assert picked(director, syn(client="10.7.0.3")) == ""
@@ -431,11 +431,11 @@ def test_a_client_with_a_template_may_pass_the_threshold(director: Director) -> 
 # -- long lists --------------------------------------------------------------------------------------------------------
 
 LONG = 150
-"""Servers: the programs walk a list in parts of 64."""
+"""Number of servers. The programs iterate over a list in chunks of 64."""
 
 
 def long_list(director: Director, scheduler: str, heavier: int = -1) -> tuple[list[str], ServiceKey]:
-    """Serve with many servers of weight 1, one heavier than the rest; return them newest first."""
+    """Add a service with many servers of weight 1; the one at ``heavier`` has weight 3. Return them newest first."""
     addresses = [f"10.2.0.{11 + i}" for i in range(LONG)]
     entries = [server(address, weight=3 if i == heavier else 1) for i, address in enumerate(addresses)]
     key = director.serve(4, Protocol.TCP, *entries, scheduler=scheduler)
@@ -447,13 +447,13 @@ def many_picked(director: Director, number: int) -> list[str]:
     return [picked(director, flow(template, client, port)) for client, port in random_clients(4, number, 5)]
 
 
-def test_rr_goes_round_a_long_list(director: Director) -> None:
+def test_rr_cycles_through_a_long_list(director: Director) -> None:
     servers, _ = long_list(director, "rr")
     assert many_picked(director, 2 * LONG) == servers * 2
 
 
 @pytest.mark.parametrize("heavier", [0, 70, LONG - 1])
-def test_wrr_goes_round_a_long_list_by_weight(director: Director, heavier: int) -> None:
+def test_wrr_cycles_through_a_long_list_by_weight(director: Director, heavier: int) -> None:
     _, key = long_list(director, "wrr", heavier)
     counted = Counter(many_picked(director, LONG + 2))
     assert counted.pop(f"10.2.0.{11 + heavier}") == 3
@@ -464,7 +464,7 @@ def test_wrr_goes_round_a_long_list_by_weight(director: Director, heavier: int) 
 
 @pytest.mark.parametrize("scheduler", ["lc", "wlc", "sed", "nq"])
 @pytest.mark.parametrize("idle", [0, 21, 22, 85, 86, LONG - 1])
-def test_the_idlest_of_a_long_list_is_found(director: Director, scheduler: str, idle: int) -> None:
+def test_least_loaded_server_of_a_long_list_is_selected(director: Director, scheduler: str, idle: int) -> None:
     _, key = long_list(director, scheduler)
     for i in range(LONG):
         director.server(key, f"10.2.0.{11 + i}").active = 0 if i == idle else 5
@@ -474,7 +474,7 @@ def test_the_idlest_of_a_long_list_is_found(director: Director, scheduler: str, 
 
 
 @pytest.mark.parametrize("scheduler", ["fo", "ovf"])
-def test_the_heaviest_of_a_long_list_is_found(director: Director, scheduler: str) -> None:
+def test_highest_weight_server_of_a_long_list_is_selected(director: Director, scheduler: str) -> None:
     long_list(director, scheduler, 3)
     assert picked(director, syn()) == "10.2.0.14"
 
@@ -484,7 +484,7 @@ def test_the_heaviest_of_a_long_list_is_found(director: Director, scheduler: str
 
 @dataclass(eq=False)
 class Candidate:
-    """A server as `relevo.schedulers` sees it."""
+    """A server with the attributes that `relevo.schedulers` requires."""
 
     address: str
     weight: int
@@ -508,7 +508,7 @@ def folded(address: str) -> int:
 
 
 def flow(template: bytearray, client: bytes, port: int) -> bytes:
-    """The SYN of another client, with a wrong checksum, which the programs do not check."""
+    """Return the SYN with another source. Its checksum is then wrong, but the programs do not verify it."""
     at = ETHERNET + (8 if len(client) == 16 else 12)
     template[at : at + len(client)] = client
     transport = ETHERNET + (40 if len(client) == 16 else 20)
@@ -525,7 +525,7 @@ def random_clients(family: int, number: int, seed: int) -> list[tuple[bytes, int
     ]
 
 
-WEIGHTS = {"one": [1], "equal": [1, 1, 1], "uneven": [5, 1, 3, 7], "one-quiet": [5, 0, 3, 7], "all-quiet": [0, 0]}
+WEIGHTS = {"one": [1], "equal": [1, 1, 1], "uneven": [5, 1, 3, 7], "one-quiesced": [5, 0, 3, 7], "all-quiesced": [0, 0]}
 OPTIONS: dict[str, tuple[str, ...]] = {"plain": (), "port": ("port",), "fallback": ("fallback",), "both": ("port", "fallback")}
 SMALL_TABLE = 251
 HASHES = [
@@ -544,7 +544,7 @@ HASHES = [
 
 @families
 @pytest.mark.parametrize(("name", "kind", "options", "weights"), HASHES)
-def test_hash_schedulers_pick_as_relevo_schedulers_does(
+def test_hash_schedulers_match_the_python_implementation(
     director: Director,
     monkeypatch: pytest.MonkeyPatch,
     family: int,
@@ -574,7 +574,7 @@ def test_hash_schedulers_pick_as_relevo_schedulers_does(
         assert picked(director, flow(template, client, port)) == (pick.address if pick else ""), (ip_address(client), port)
 
 
-def test_mh_picks_alike_from_a_table_of_the_usual_size(director: Director) -> None:
+def test_mh_matches_the_python_implementation_at_the_default_table_size(director: Director) -> None:
     addresses = [SERVER[4], SECOND[4]]
     director.serve(4, Protocol.TCP, *(server(address) for address in addresses), scheduler="mh")
     newest_first = [Candidate(address, 1, 1) for address in reversed(addresses)]
@@ -587,7 +587,7 @@ def test_mh_picks_alike_from_a_table_of_the_usual_size(director: Director) -> No
 
 
 @families
-def test_dh_picks_by_the_virtual_address(director: Director, family: int) -> None:
+def test_dh_selects_by_vip(director: Director, family: int) -> None:
     addresses = [f"{SERVER[family][:-2]}{21 + i}" for i in range(5)]
     director.serve(family, Protocol.TCP, *(server(address) for address in addresses), scheduler="dh")
     wanted = destination_hash.fill(addresses[::-1])[hash32(folded(VIRTUAL[family]), 8)]
@@ -600,7 +600,7 @@ def test_dh_picks_by_the_virtual_address(director: Director, family: int) -> Non
 
 @families
 @pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
-def test_fullnat_gives_every_connection_a_local_port_of_its_own(director: Director, family: int, protocol: Protocol) -> None:
+def test_fullnat_gives_every_connection_a_unique_local_port(director: Director, family: int, protocol: Protocol) -> None:
     director.serve(family, protocol, server(SERVER[family], forwarding=FULLNAT))
     for port in range(2000, 2100):
         director.run(syn(family, port) if protocol is Protocol.TCP else datagram(family, port))
@@ -611,7 +611,7 @@ def test_fullnat_gives_every_connection_a_local_port_of_its_own(director: Direct
     assert max(ports) < first + count
 
 
-def test_fullnat_uses_every_port_that_it_was_given_and_no_other(director: Director) -> None:
+def test_fullnat_uses_exactly_its_port_range(director: Director) -> None:
     director.settings.local_port_first, director.settings.local_port_count = 30_000, 4
     key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
     verdicts = [director.tc(syn(port=port)) for port in range(2000, 2060)]
@@ -620,7 +620,7 @@ def test_fullnat_uses_every_port_that_it_was_given_and_no_other(director: Direct
     assert director.server(key).active == 4
 
 
-def test_fullnat_may_use_a_port_towards_each_server(director: Director) -> None:
+def test_fullnat_can_use_the_same_port_for_different_servers(director: Director) -> None:
     director.settings.local_port_first, director.settings.local_port_count = 30_000, 1
     servers = [server(address, forwarding=FULLNAT) for address in (SERVER[4], SECOND[4])]
     director.serve(4, Protocol.TCP, *servers, scheduler="rr")
@@ -646,7 +646,7 @@ def test_fullnat_spreads_over_its_local_addresses(director: Director) -> None:
         value.snat_count = 1
 
 
-def test_a_local_port_is_free_again_when_a_table_without_room_refused_the_connection(director: Director) -> None:
+def test_local_port_is_released_when_a_full_table_rejects_the_connection(director: Director) -> None:
     key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
     director.settings.bucket_mask = 1
     port = 1000
@@ -657,7 +657,7 @@ def test_a_local_port_is_free_again_when_a_table_without_room_refused_the_connec
     assert not director._keys("translations")
 
 
-def test_an_evicted_connection_gives_its_local_port_back(director: Director) -> None:
+def test_evicted_connection_releases_its_local_port(director: Director) -> None:
     director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
     director.settings.bucket_mask = 1
     for port in range(1000, 1040):
@@ -665,7 +665,7 @@ def test_an_evicted_connection_gives_its_local_port_back(director: Director) -> 
     assert len(director._keys("translations")) == len(director.entries()) == 16
 
 
-def test_a_local_port_is_free_again_when_another_server_has_the_slot(director: Director) -> None:
+def test_local_port_is_released_after_the_server_slot_is_reused(director: Director) -> None:
     key = director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
     director.run(syn())
     number = director.number(key)
@@ -679,7 +679,7 @@ def test_a_local_port_is_free_again_when_another_server_has_the_slot(director: D
     assert not director._keys("translations")
 
 
-# -- ends --------------------------------------------------------------------------------------------------------------
+# -- expiry ------------------------------------------------------------------------------------------------------------
 
 
 def test_the_sweep_deletes_expired_entries_only(director: Director) -> None:
@@ -735,7 +735,7 @@ def test_an_edit_that_ends_persistence_deletes_templates(director: Director) -> 
     assert director.server(key).templates == 0
 
 
-def test_the_connections_of_a_server_that_returns_go_on(director: Director) -> None:
+def test_connections_continue_when_their_server_is_re_added(director: Director) -> None:
     key = director.serve()
     director.run(syn(port=1001))
     director.run(syn(port=1002))
@@ -744,13 +744,14 @@ def test_the_connections_of_a_server_that_returns_go_on(director: Director) -> N
     assert director.server(key).active == 2
     assert director.run(syn(port=1001, flags="A"))[0] == REDIRECT
     director.apply(removed)
-    assert director.tc(syn(port=1001, flags="A")).reasons == {Reason.REFUSED_ORPHAN: 1}  # its packet came meanwhile
+    # Its packet arrived while the server was removed.
+    assert director.tc(syn(port=1001, flags="A")).reasons == {Reason.REFUSED_ORPHAN: 1}
     director.apply(returned)
     assert director.server(key).active == 1
     assert director.run(syn(port=1002, flags="A"))[0] == REDIRECT
 
 
-def test_a_server_that_returns_with_another_method_starts_anew(director: Director) -> None:
+def test_server_re_added_with_another_method_has_no_connections(director: Director) -> None:
     key = director.serve()
     director.run(syn())
     again = server(SERVER[4], forwarding=Forwarding.FULLNAT)
@@ -762,7 +763,7 @@ def test_a_server_that_returns_with_another_method_starts_anew(director: Directo
     assert director.server(key).active == 0
 
 
-def test_servers_that_leave_together_cost_one_list_which_is_there_before_their_connections_end(
+def test_removing_several_servers_publishes_one_list_before_ending_connections(
     director: Director, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     addresses = [f"10.2.1.{number}" for number in range(1, 5)]
@@ -777,7 +778,7 @@ def test_servers_that_leave_together_cost_one_list_which_is_there_before_their_c
     assert steps == ["list of 1", "end", "end", "end"]
 
 
-# -- what is declared --------------------------------------------------------------------------------------------------
+# -- configured table --------------------------------------------------------------------------------------------------
 
 GUE = Tunnel(TunnelKind.GUE, 6080)
 EVERYTHING = [
@@ -816,7 +817,7 @@ def declare(director: Director) -> None:
         director.apply(AddService(service), *(AddServer(service.key, entry) for entry in servers))
 
 
-def test_what_is_declared_is_read_back_and_adopted(director: Director) -> None:
+def test_configured_table_is_read_back_and_adopted(director: Director) -> None:
     declare(director)
     shown = asyncio.run(director.plane.observe())
     assert [[each.server for each in state.servers] for state in shown] == [servers for _, servers in EVERYTHING]
@@ -828,18 +829,21 @@ def test_what_is_declared_is_read_back_and_adopted(director: Director) -> None:
 @pytest.mark.parametrize(
     ("entry", "reason"),
     [
-        (server(SERVER[4], forwarding=TUN, tunnel=Tunnel(TunnelKind.GRE)), "no tunnels of type gre on the ebpf plane"),
+        (
+            server(SERVER[4], forwarding=TUN, tunnel=Tunnel(TunnelKind.GRE)),
+            "the ebpf data plane does not support tunnel type gre",
+        ),
         (
             server(SERVER[4], forwarding=TUN, tunnel=Tunnel(TunnelKind.GUE, 1, TunnelChecksum.PLAIN)),
-            "no checksums in tunnels on the ebpf plane",
+            "the ebpf data plane does not support tunnel checksums",
         ),
         (
             server(SECOND[4], forwarding=FULLNAT, local_addresses=tuple(f"10.9.{i // 256}.{i % 256}" for i in range(300))),
-            "no room for more than 256 local addresses",
+            "the table is limited to 256 local addresses",
         ),
     ],
 )
-def test_a_server_that_cannot_be_reached_as_declared_is_refused(director: Director, entry: ServerEntry, reason: str) -> None:
+def test_unsupported_server_settings_are_rejected(director: Director, entry: ServerEntry, reason: str) -> None:
     key = director.serve()
     (refused,) = asyncio.run(director.plane.apply([AddServer(key, entry)]))
     assert str(refused.reason) == reason
@@ -862,7 +866,7 @@ def test_servers_with_the_same_source_addresses_share_them(director: Director) -
     assert {str(ip_address(frame[ETHERNET + 12 : ETHERNET + 16])) for frame in frames} == set(pool)
 
 
-def test_a_template_that_one_connection_has_kept_for_weeks_ends_with_it(director: Director) -> None:
+def test_template_kept_alive_for_weeks_expires_with_its_connection(director: Director) -> None:
     director.serve(persistence_timeout_s=60)
     director.run(syn())
     for _ in range(4):  # ten days each at 1000 Hz

@@ -1,4 +1,4 @@
-"""Fragments in every order, and datagrams above the MTU, with real traffic: what arrives, and which errors the sender gets."""
+"""Fragments in every order and datagrams above the MTU, with real traffic: delivery, and the ICMP errors to the sender."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ SERVER_PORT = 8099
 PAYLOAD = bytes(range(251)) * 15
 IP_MTU_DISCOVER, IP_PMTUDISC_DONT, IP_PMTUDISC_DO = 10, 0, 2
 NOTHING_S = 0.2
-"""Pause after later traffic has arrived: a frame that has not arrived by then was not sent."""
+"""Time to wait after later traffic has arrived. A frame that has not arrived by then was not sent."""
 
 ports = count(20_000)
 orders = pytest.mark.parametrize("order", list(permutations(range(3))), ids=lambda order: "".join(map(str, order)))
@@ -44,7 +44,7 @@ families = pytest.mark.parametrize("family", FAMILIES, ids=lambda family: f"IPv{
 
 
 class Bound:
-    """A service of one server, a socket at each end, and a connection between them that a small datagram has opened."""
+    """A UDP service with one server, a socket at each end, and a flow that a small datagram has opened."""
 
     def __init__(self, network: Network, plane: Plane, family: int, method: Forwarding = NAT, address: str = "") -> None:
         self.network, self.family = network, family
@@ -70,12 +70,12 @@ class Bound:
         self.client.close()
 
     def datagram(self, payload: bytes = PAYLOAD) -> Packet:
-        """What the client could send."""
+        """Build a datagram from the client."""
         transport = UDP(sport=self.client_port, dport=self.port) / payload
         return header(CLIENT[self.family], SERVICE[self.family]) / transport
 
     def answer(self, payload: bytes = PAYLOAD) -> Packet:
-        """What the server could answer."""
+        """Build a reply from the server."""
         return header(SERVER[self.family], self.peer[0]) / UDP(sport=SERVER_PORT, dport=self.peer[1]) / payload
 
 
@@ -98,7 +98,7 @@ def mac(network: Network, space: str, interface: str) -> str:
 
 
 def put_on_the_wire(network: Network, space: str, packets: Sequence[Packet]) -> None:
-    """Send frames as they are to the director; their checksums are complete."""
+    """Send raw frames with complete checksums to the director."""
     director = mac(network, "director", {"client": "outside", "servers": "inside"}[space])
     with network.inside(space), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as wire:
         wire.bind(("eth0", 0))
@@ -108,7 +108,7 @@ def put_on_the_wire(network: Network, space: str, packets: Sequence[Packet]) -> 
 
 @contextlib.contextmanager
 def seen_by_client(network: Network) -> Iterator[socket.socket]:
-    """A socket with every frame that reaches the client."""
+    """Yield a packet socket that captures every frame that reaches the client."""
     with network.inside("client"):
         wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_P_ALL))
     wire.bind(("eth0", ETH_P_ALL))
@@ -118,7 +118,7 @@ def seen_by_client(network: Network) -> Iterator[socket.socket]:
 
 
 def sources(wire: socket.socket) -> set[str]:
-    """The source addresses of what has come, until nothing more comes."""
+    """Return the source addresses of the captured packets, reading until the socket times out."""
     found = set()
     with contextlib.suppress(TimeoutError):
         while True:
@@ -134,7 +134,7 @@ def sources(wire: socket.socket) -> set[str]:
 @families
 @orders
 @pytest.mark.parametrize("method", [NAT, FULLNAT], ids=lambda method: method.value)
-def test_fragments_arrive_whatever_their_order(
+def test_fragments_arrive_in_any_order(
     network: Network, plane: Plane, family: int, method: Forwarding, order: tuple[int, ...]
 ) -> None:
     with Bound(network, plane, family, method) as bound, seen_by_client(network) as wire:
@@ -148,16 +148,14 @@ def test_fragments_arrive_whatever_their_order(
 
 
 @families
-def test_a_servers_fragments_without_their_first_do_not_leave_under_its_own_address(
-    network: Network, plane: Plane, family: int
-) -> None:
+def test_server_fragments_without_the_first_do_not_leak_its_address(network: Network, plane: Plane, family: int) -> None:
     with Bound(network, plane, family) as bound, seen_by_client(network) as wire:
         before = plane.reasons().get("again_held", 0)
         put_on_the_wire(network, "servers", in_pieces(bound.answer())[1:])
         bound.server.sendto(b"afterwards", bound.peer)
         assert bound.client.recv(100) == b"afterwards"
         assert SERVER[family] not in sources(wire)
-        wait_until(lambda: plane.reasons().get("again_held", 0) == before + 2, "both are held")
+        wait_until(lambda: plane.reasons().get("again_held", 0) == before + 2, "both fragments are held")
 
 
 # -- above the MTU -----------------------------------------------------------------------------------------------------
@@ -165,8 +163,8 @@ def test_a_servers_fragments_without_their_first_do_not_leave_under_its_own_addr
 
 @contextlib.contextmanager
 def unwrapping(network: Network, address: str) -> Iterator[None]:
-    """A tunnel endpoint at a server: passes the inner packet to the server's own stack. The kernel does not complete a
-    partial checksum of the inner packet, so it is set to none.
+    """Run a tunnel endpoint on a server, which passes inner packets to the server's stack. The kernel does not complete a partial
+    checksum of the inner packet, so the checksum is cleared.
     """
     with network.inside("servers"), netlink() as ip:
         ip.addr("add", index=index_of(ip, "lo"), address=VIRTUAL, prefixlen=32)
@@ -202,7 +200,7 @@ def test_a_datagram_too_big_for_a_tunnel_arrives_if_it_may_be_fragmented(network
 
 
 def test_a_datagram_with_a_partial_checksum_gets_an_error_and_is_then_sent_in_fragments(network: Network, plane: Plane) -> None:
-    """A neighbour on the same machine: no program can finish the checksum, and the kernel would do it over the piece."""
+    """The sender is on the same host. No program can complete its checksum, and the kernel would sum only one fragment."""
     with unwrapping(network, "10.2.0.14"), Bound(network, plane, 4, TUN, "10.2.0.14") as bound:
         bound.client.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
         before = plane.reasons().get("refused_too_big", 0)
@@ -213,9 +211,7 @@ def test_a_datagram_with_a_partial_checksum_gets_an_error_and_is_then_sent_in_fr
 
 
 @families
-def test_a_datagram_too_big_that_may_not_be_fragmented_is_an_error_to_its_sender(
-    network: Network, plane: Plane, family: int
-) -> None:
+def test_oversized_datagram_with_df_returns_an_error_to_the_sender(network: Network, plane: Plane, family: int) -> None:
     with network.inside("director"), netlink() as ip:
         index = index_of(ip, "inside")
         ip.link("set", index=index, mtu=1400)
@@ -224,14 +220,14 @@ def test_a_datagram_too_big_that_may_not_be_fragmented_is_an_error_to_its_sender
             level, option = (socket.IPPROTO_IP, IP_MTU_DISCOVER) if family == 4 else (socket.IPPROTO_IPV6, 23)
             bound.client.setsockopt(level, option, IP_PMTUDISC_DO)
             bound.client.send(PAYLOAD[:1440])
-            wait_until(lambda: refusal(bound.client, PAYLOAD[:1440]) == errno.EMSGSIZE, "the sender knows")
+            wait_until(lambda: refusal(bound.client, PAYLOAD[:1440]) == errno.EMSGSIZE, "send fails")
     finally:
         with network.inside("director"), netlink() as ip:
             ip.link("set", index=index, mtu=1500)
 
 
 def refusal(sock: socket.socket, payload: bytes) -> int:
-    """Why a datagram could not be sent; 0 when it could."""
+    """Send a datagram and return the errno, or 0 on success."""
     try:
         sock.send(payload)
     except OSError as error:
@@ -241,7 +237,7 @@ def refusal(sock: socket.socket, payload: bytes) -> int:
 
 @contextlib.contextmanager
 def without_offload(network: Network) -> Iterator[None]:
-    """The director's device towards the client finishes no checksums: its kernel does."""
+    """Turn off checksum offload on the director's interface to the client, so that the kernel computes the checksums."""
     set_checksums, ethtool = 0x17, 0x8946
 
     def switch(on: int) -> None:
@@ -259,7 +255,7 @@ def without_offload(network: Network) -> Iterator[None]:
 @families
 @pytest.mark.parametrize("length", [0, 1, 500, 519, 520, 521, 1184, 1185, 1400])
 def test_an_error_that_quotes_a_partial_checksum_is_correct(network: Network, plane: Plane, family: int, length: int) -> None:
-    """A neighbour's checksum is only begun; the client believes no error whose own checksum is wrong."""
+    """A sender on the same host leaves its checksum partial. The client discards an ICMP error with a wrong checksum."""
     key = ServiceKey(Protocol.UDP, Endpoint(SERVICE[family], next(ports)))
     assert plane.apply(AddService(ServiceEntry(key=key))) == []
     with without_offload(network), network.socket("client", socket.SOCK_DGRAM, KIND[family]) as client:
@@ -269,7 +265,7 @@ def test_an_error_that_quotes_a_partial_checksum_is_correct(network: Network, pl
             client.recv(1)
 
 
-def test_a_jumbo_frame_is_cut_for_a_server_behind_a_smaller_link(network: Network, plane: Plane) -> None:
+def test_jumbo_frame_is_fragmented_for_a_server_with_a_smaller_mtu(network: Network, plane: Plane) -> None:
     ends = (("client", "eth0"), ("director", "outside"))
     try:
         with Bound(network, plane, 4) as bound:

@@ -1,4 +1,4 @@
-"""Packets of connections through the programs: tables of packets in and out, with scapy as the oracle."""
+"""Packet forwarding by the programs: input and output packets, with scapy as the test oracle."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def served(director: Director, family: int, kind: Kind, method: Forwarding = NAT
 
 
 def at_server(director: Director, family: int, kind: Kind, method: Forwarding, **fields: Any) -> Packet:
-    """A client's packet as the server gets it; with FULLNAT, after its connection was opened."""
+    """Return a client's packet as the server receives it. With FULLNAT, the connection must already be open."""
     if method is DR:
         return ip(CLIENT[family], VIRTUAL[family], 63, **fields) / kind.make(CLIENT_PORT, PORT)
     if method is FULLNAT:
@@ -71,7 +71,7 @@ def at_server(director: Director, family: int, kind: Kind, method: Forwarding, *
 
 
 def opened(director: Director, family: int, kind: Kind, method: Forwarding = NAT) -> None:
-    """A connection that a packet has opened."""
+    """Open a connection by sending its first packet."""
     verdict, _ = director.run(from_client(ip(CLIENT[family], VIRTUAL[family]) / kind.make(CLIENT_PORT, PORT)))
     assert verdict == REDIRECT
 
@@ -112,9 +112,7 @@ def test_a_clients_later_packet_reaches_the_same_server(director: Director, fami
 @families
 @pytest.mark.parametrize("kind", [SEGMENT, *KINDS[1:]], ids=str)
 @pytest.mark.parametrize("method", [NAT, FULLNAT], ids=lambda method: method.value)
-def test_a_servers_reply_reaches_the_client_from_the_virtual_address(
-    director: Director, family: int, kind: Kind, method: Forwarding
-) -> None:
+def test_server_reply_reaches_the_client_from_the_vip(director: Director, family: int, kind: Kind, method: Forwarding) -> None:
     served(director, family, kind, method)
     opened(director, family, KINDS[0] if kind is SEGMENT else kind)
     ran = director.tc(from_server(reply(director, family, kind, method)), director.inside)
@@ -125,7 +123,7 @@ def test_a_servers_reply_reaches_the_client_from_the_virtual_address(
 
 @families
 @kinds
-def test_a_server_without_a_port_is_addressed_at_the_packets_own(director: Director, family: int, kind: Kind) -> None:
+def test_server_without_a_port_keeps_the_destination_port(director: Director, family: int, kind: Kind) -> None:
     key = director.serve(family, kind.protocol, server(SERVER[family], port=0))
     ran = director.tc(from_client(ip(CLIENT[family], VIRTUAL[family]) / kind.make(CLIENT_PORT, PORT)))
     assert ran.packet == bytes(ip(CLIENT[family], SERVER[family], 63) / kind.make(CLIENT_PORT, PORT))
@@ -135,7 +133,7 @@ def test_a_server_without_a_port_is_addressed_at_the_packets_own(director: Direc
 
 
 @families
-def test_a_service_of_every_port_keeps_the_port(director: Director, family: int) -> None:
+def test_wildcard_port_service_keeps_the_port(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, server(SERVER[family]), port=0, persistence_timeout_s=60)
     ran = director.tc(syn(family))
     assert ran.packet == bytes(ip(CLIENT[family], SERVER[family], 63) / TCP(sport=CLIENT_PORT, dport=PORT, flags="S", seq=1000))
@@ -146,7 +144,7 @@ def test_a_service_of_every_port_keeps_the_port(director: Director, family: int)
 
 @families
 @pytest.mark.parametrize("size", [0, 1, 2, 3, 7, 64, 1399])
-def test_payloads_of_odd_and_even_length_keep_right_checksums(director: Director, family: int, size: int) -> None:
+def test_checksums_are_valid_for_odd_and_even_payload_lengths(director: Director, family: int, size: int) -> None:
     payload = (bytes(range(256)) * 6)[:size]
     director.serve(family, Protocol.UDP)
     ran = director.tc(datagram(family, payload=payload))
@@ -155,12 +153,12 @@ def test_payloads_of_odd_and_even_length_keep_right_checksums(director: Director
 
 
 def with_sum_of_nothing(header: Packet, transport: UDP) -> bytes:
-    """Two bytes of payload with which the datagram's checksum would come out as 0."""
+    """Return two payload bytes that make the computed UDP checksum 0."""
     return bytes((type(header))(bytes(header / transport / bytes(2)))[UDP])[6:8]
 
 
 @families
-def test_a_datagram_whose_checksum_comes_out_as_nothing_has_all_ones_in_its_place(director: Director, family: int) -> None:
+def test_udp_checksum_of_zero_is_sent_as_all_ones(director: Director, family: int) -> None:
     director.serve(family, Protocol.UDP)
     header, transport = ip(CLIENT[family], SERVER[family], 63), UDP(sport=CLIENT_PORT, dport=SERVER_PORT)
     payload = with_sum_of_nothing(header, transport)
@@ -170,7 +168,7 @@ def test_a_datagram_whose_checksum_comes_out_as_nothing_has_all_ones_in_its_plac
 
 
 @families
-def test_a_datagram_that_came_with_all_ones_for_a_checksum_has_a_right_one(director: Director, family: int) -> None:
+def test_udp_checksum_of_all_ones_is_updated_correctly(director: Director, family: int) -> None:
     director.serve(family, Protocol.UDP)
     came = ip(CLIENT[family], VIRTUAL[family]), UDP(sport=CLIENT_PORT, dport=PORT)
     payload = with_sum_of_nothing(*came)
@@ -233,7 +231,7 @@ def test_ip_options_are_left_as_they_are(director: Director, kind: Kind, options
 EXTENSIONS = {
     "hop-by-hop": [IPv6ExtHdrHopByHop(options=[PadN(optdata=bytes(4))])],
     "destination": [IPv6ExtHdrDestOpt(options=[PadN(optdata=bytes(12))])],
-    "routing-that-is-over": [IPv6ExtHdrRouting(segleft=0)],
+    "routing-no-segments-left": [IPv6ExtHdrRouting(segleft=0)],
     "three": [IPv6ExtHdrHopByHop(), IPv6ExtHdrRouting(segleft=0), IPv6ExtHdrDestOpt()],
 }
 
@@ -260,7 +258,7 @@ def test_ipv6_extension_headers_are_left_as_they_are(
 
 @families
 @methods
-def test_padding_of_the_frame_is_no_part_of_the_packet(director: Director, family: int, method: Forwarding) -> None:
+def test_frame_padding_is_not_part_of_the_packet(director: Director, family: int, method: Forwarding) -> None:
     kind = KINDS[2]
     key = served(director, family, kind, method)
     padding = b"\xaa" * 18
@@ -288,7 +286,7 @@ def test_traffic_is_counted_in_packets_and_bytes(director: Director, family: int
 
 
 @families
-def test_a_super_packet_goes_whole_when_its_segments_fit(director: Director, family: int) -> None:
+def test_gso_packet_is_forwarded_whole_if_its_segments_fit(director: Director, family: int) -> None:
     director.serve(family)
     packet = syn(family, flags="A") / bytes(3000)
     assert director.run(syn(family))[0] == REDIRECT
@@ -333,7 +331,9 @@ def outer_source_port(packet: bytes) -> int:
 @pytest.mark.parametrize("tunnel", [IPIP, GUE], ids=["ipip", "gue"])
 @pytest.mark.parametrize("kind", KINDS, ids=str)
 @pytest.mark.parametrize("value", [0, 0xB8 | 2], ids=["plain", "marked"])
-def test_a_tunnel_wraps_the_whole_packet(director: Director, inner: int, outer: int, tunnel: int, kind: Kind, value: int) -> None:
+def test_tunnel_encapsulates_the_whole_packet(
+    director: Director, inner: int, outer: int, tunnel: int, kind: Kind, value: int
+) -> None:
     tunnelled(director, inner, outer, kind, tunnel)
     fields = traffic_class(inner, value) | ({"flags": "DF"} if inner == 4 else {})
     ran = director.tc(from_client(ip(CLIENT[inner], VIRTUAL[inner], **fields) / kind.make(CLIENT_PORT, PORT)))
@@ -345,7 +345,7 @@ def test_a_tunnel_wraps_the_whole_packet(director: Director, inner: int, outer: 
 
 
 @pytest.mark.parametrize("tunnel", [IPIP, GUE], ids=["ipip", "gue"])
-def test_a_tunnels_packet_may_be_fragmented_if_the_packet_in_it_may(director: Director, tunnel: int) -> None:
+def test_outer_header_has_no_df_if_the_inner_has_none(director: Director, tunnel: int) -> None:
     tunnelled(director, 4, 4, KINDS[1], tunnel)
     _, frame = director.run(datagram())
     outer = IP(frame[ETHERNET:])
@@ -353,8 +353,8 @@ def test_a_tunnels_packet_may_be_fragmented_if_the_packet_in_it_may(director: Di
     assert checksums_are_right(bytes(outer)[:20] + bytes(outer.payload))
 
 
-def test_tunnel_packets_that_may_be_fragmented_have_identifications_of_their_own(director: Director) -> None:
-    """They are those of the packets in them, and differ by client."""
+def test_tunnel_packets_without_df_have_distinct_ip_ids(director: Director) -> None:
+    """The outer IP ID is derived from the inner one and differs between clients."""
     tunnelled(director, 4, 4, KINDS[1])
     sent = [datagram(port=CLIENT_PORT + client) for client in (0, 64) for _ in range(4)]
     for number, frame in enumerate(sent):
@@ -414,7 +414,7 @@ def test_an_unresolved_neighbour_is_left_to_the_kernel(director: Director, famil
 
 @pytest.fixture
 def fast(director: Director) -> Any:
-    """A director whose interfaces take frames from XDP, and whose next hops stay known."""
+    """A director whose interfaces accept XDP redirects and whose cached next hops do not expire."""
     exits = director.instance.maps["exits"]
     director.keep_neighbours()
     for interface in (director.inside, director.outside):
@@ -437,7 +437,7 @@ def both_hooks(director: Director, packet: Packet, interface: int = 0) -> tuple[
 @families
 @pytest.mark.parametrize("kind", [SEGMENT, *KINDS[1:]], ids=str)
 @methods
-def test_xdp_does_to_a_clients_packet_what_tc_does(fast: Director, family: int, kind: Kind, method: Forwarding) -> None:
+def test_xdp_forwards_a_client_packet_like_tc(fast: Director, family: int, kind: Kind, method: Forwarding) -> None:
     served(fast, family, kind, method)
     opened(fast, family, KINDS[0] if kind is SEGMENT else kind, method)
     by_tc, by_xdp = both_hooks(fast, from_client(ip(CLIENT[family], VIRTUAL[family]) / kind.make(CLIENT_PORT, PORT)))
@@ -449,7 +449,7 @@ def test_xdp_does_to_a_clients_packet_what_tc_does(fast: Director, family: int, 
 @families
 @pytest.mark.parametrize("kind", [SEGMENT, *KINDS[1:]], ids=str)
 @pytest.mark.parametrize("method", [NAT, FULLNAT], ids=lambda method: method.value)
-def test_xdp_does_to_a_reply_what_tc_does(fast: Director, family: int, kind: Kind, method: Forwarding) -> None:
+def test_xdp_forwards_a_reply_like_tc(fast: Director, family: int, kind: Kind, method: Forwarding) -> None:
     served(fast, family, kind, method)
     opened(fast, family, KINDS[0] if kind is SEGMENT else kind, method)
     by_tc, by_xdp = both_hooks(fast, from_server(reply(fast, family, kind, method)), fast.inside)
@@ -460,7 +460,7 @@ def test_xdp_does_to_a_reply_what_tc_does(fast: Director, family: int, kind: Kin
 @pytest.mark.parametrize("inner", FAMILIES, ids=lambda family: f"inner-IPv{family}")
 @pytest.mark.parametrize("outer", FAMILIES, ids=lambda family: f"outer-IPv{family}")
 @pytest.mark.parametrize("tunnel", [IPIP, GUE], ids=["ipip", "gue"])
-def test_xdp_wraps_as_tc_does(fast: Director, inner: int, outer: int, tunnel: int) -> None:
+def test_xdp_encapsulates_like_tc(fast: Director, inner: int, outer: int, tunnel: int) -> None:
     tunnelled(fast, inner, outer, KINDS[1], tunnel)
     fields = traffic_class(inner, 0x2E << 2) | ({"flags": "DF"} if inner == 4 else {})
     by_tc, by_xdp = both_hooks(fast, from_client(ip(CLIENT[inner], VIRTUAL[inner], **fields) / KINDS[1].make(CLIENT_PORT, PORT)))
@@ -468,7 +468,7 @@ def test_xdp_wraps_as_tc_does(fast: Director, inner: int, outer: int, tunnel: in
 
 
 @families
-def test_xdp_keeps_the_checksum_rules_of_datagrams(fast: Director, family: int) -> None:
+def test_xdp_sends_a_zero_udp_checksum_as_all_ones(fast: Director, family: int) -> None:
     fast.serve(family, Protocol.UDP)
     header, transport = ip(CLIENT[family], SERVER[family], 63), UDP(sport=CLIENT_PORT, dport=SERVER_PORT)
     payload = with_sum_of_nothing(header, transport)
@@ -478,7 +478,7 @@ def test_xdp_keeps_the_checksum_rules_of_datagrams(fast: Director, family: int) 
 
 
 @families
-def test_xdp_sends_back_where_a_frame_came_in(fast: Director, family: int) -> None:
+def test_xdp_uses_xdp_tx_on_the_ingress_interface(fast: Director, family: int) -> None:
     gateway = {4: "10.1.0.2", 6: "fd00:1::2"}[family]
     fast.serve(family, Protocol.UDP, server(gateway))
     fast.run(datagram(family))
@@ -490,7 +490,7 @@ def test_xdp_sends_back_where_a_frame_came_in(fast: Director, family: int) -> No
     assert ran.packet == bytes(ip(CLIENT[family], gateway, 63) / UDP(sport=CLIENT_PORT, dport=SERVER_PORT) / b"datagram")
 
 
-def test_xdp_leaves_to_tc_what_cannot_leave_by_xdp(director: Director) -> None:
+def test_xdp_passes_to_tc_if_the_egress_does_not_support_redirect(director: Director) -> None:
     director.serve(4, Protocol.UDP)
     director.keep_neighbours()
     director.run(datagram())
@@ -498,7 +498,7 @@ def test_xdp_leaves_to_tc_what_cannot_leave_by_xdp(director: Director) -> None:
     assert (ran.verdict, ran.frame) == (XDP_PASS, bytes(datagram()))
 
 
-def test_xdp_leaves_to_tc_a_next_hop_that_is_not_known(fast: Director) -> None:
+def test_xdp_passes_to_tc_if_the_next_hop_is_not_cached(fast: Director) -> None:
     fast.serve(4, Protocol.UDP)
     fast.run(datagram())
     fast.forget_neighbours()
@@ -507,7 +507,7 @@ def test_xdp_leaves_to_tc_a_next_hop_that_is_not_known(fast: Director) -> None:
 
 
 def test_xdp_forwards_no_frame_that_is_for_another_host(fast: Director) -> None:
-    """Two directors that know the same connection would send each other's frames on without end."""
+    """Otherwise two directors with the same connection would forward each other's frames in a loop."""
     fast.serve(4, Protocol.UDP)
     both_hooks(fast, datagram())
     others = Ether(src=GATEWAY_MAC, dst="02:00:00:00:01:07") / datagram()[IP]
@@ -516,12 +516,12 @@ def test_xdp_forwards_no_frame_that_is_for_another_host(fast: Director) -> None:
 
 
 @pytest.mark.parametrize("jiffies", [1 << 30, 1 << 31, 3 << 30], ids=["12-days", "25-days", "37-days"])
-def test_a_next_hop_is_not_known_again_after_weeks(fast: Director, jiffies: int) -> None:
+def test_expired_next_hop_stays_invalid_when_jiffies_wrap(fast: Director, jiffies: int) -> None:
     fast.serve(4, Protocol.UDP)
     both_hooks(fast, datagram())
     fast.age("neighbours", 36, jiffies)
     assert fast.xdp(datagram()).verdict == XDP_PASS
-    assert fast.run(datagram())[1][:ETHERNET] == bytes(datagram())[:ETHERNET], "the kernel finds the neighbour"
+    assert fast.run(datagram())[1][:ETHERNET] == bytes(datagram())[:ETHERNET], "the kernel must resolve the neighbour"
 
 
 LEFT_TO_TC = {
@@ -545,7 +545,7 @@ LEFT_TO_TC = {
 def test_xdp_opens_the_connection_that_tc_would_open(fast: Director, family: int, kind: Kind, method: Forwarding) -> None:
     key = served(fast, family, kind, method)
     first = from_client(ip(CLIENT[family], VIRTUAL[family]) / kind.make(CLIENT_PORT, PORT))
-    fast.run(first)  # which also makes the next hop known
+    fast.run(first)  # this also caches the next hop
     by_tc = fast.connection()
     fast.delete_all()
     ran = fast.xdp(first)
@@ -553,13 +553,13 @@ def test_xdp_opens_the_connection_that_tc_would_open(fast: Director, family: int
     assert ran.frame[ETHERNET:] == bytes(at_server(fast, family, kind, method))
     by_xdp = fast.connection()
     for entry in (by_tc, by_xdp):
-        entry.local_port = entry.expires = 0  # at random, and by the clock
+        entry.local_port = entry.expires = 0  # these are random and time-dependent
     assert bytes(by_xdp) == bytes(by_tc)
     assert (fast.traffic(key).connections, fast.traffic(key).packets_in) == (2, 2)
 
 
 def test_xdp_opens_nothing_for_a_frame_of_another_host(fast: Director) -> None:
-    """The card takes them while somebody listens to the whole network."""
+    """The NIC receives such frames in promiscuous mode."""
     fast.serve(4, Protocol.UDP)
     fast.run(datagram())
     fast.run(datagram())
@@ -569,7 +569,7 @@ def test_xdp_opens_nothing_for_a_frame_of_another_host(fast: Director) -> None:
 
 def test_a_first_packet_that_xdp_cannot_send_is_scheduled_and_counted_once(fast: Director) -> None:
     key = fast.serve(4, Protocol.TCP, *(server(f"10.2.0.{11 + last}") for last in range(3)), scheduler="rr")
-    assert fast.xdp(syn()).verdict == XDP_PASS  # the next hop is not known yet
+    assert fast.xdp(syn()).verdict == XDP_PASS  # the next hop is not cached yet
     assert fast.run(syn())[0] == REDIRECT
     assert fast.connection().packets == 1
     others = [each.entry.endpoint.address for each in fast.table.services[key].servers if each.value.active == 0]
@@ -579,7 +579,7 @@ def test_a_first_packet_that_xdp_cannot_send_is_scheduled_and_counted_once(fast:
     assert {fast.server(key, address).active for address in others} == {1}
 
 
-def test_xdp_leaves_it_to_tc_to_refuse_and_to_schedule_single_packets(fast: Director) -> None:
+def test_xdp_leaves_rejections_and_one_packet_scheduling_to_tc(fast: Director) -> None:
     key = fast.serve(4, Protocol.TCP, server(SERVER[4], weight=0))
     assert fast.xdp(syn()).verdict == XDP_PASS
     assert fast.service(key).refused == 0
@@ -592,7 +592,7 @@ def test_xdp_leaves_it_to_tc_to_refuse_and_to_schedule_single_packets(fast: Dire
 
 
 @pytest.mark.parametrize("flag", [SettingFlag.FILTERS, SettingFlag.MARKS], ids=lambda flag: flag.name)
-def test_xdp_opens_nothing_where_the_host_has_a_say(fast: Director, flag: SettingFlag) -> None:
+def test_xdp_opens_no_connection_if_firewall_or_marks_apply(fast: Director, flag: SettingFlag) -> None:
     fast.serve(4, Protocol.TCP)
     fast.run(syn())
     fast.run(syn())
@@ -602,7 +602,7 @@ def test_xdp_opens_nothing_where_the_host_has_a_say(fast: Director, flag: Settin
     assert len(fast.connections()) == 1
 
 
-def test_xdp_leaves_a_datagram_to_the_filters_after_a_pause_and_all_until_one_passes(fast: Director) -> None:
+def test_xdp_passes_an_idle_udp_flow_to_the_firewall_until_it_is_accepted(fast: Director) -> None:
     fast.serve(4, Protocol.UDP)
     fast.run(datagram())
     fast.run(datagram())
@@ -614,7 +614,7 @@ def test_xdp_leaves_a_datagram_to_the_filters_after_a_pause_and_all_until_one_pa
 
 
 @pytest.mark.parametrize("packet", LEFT_TO_TC.values(), ids=LEFT_TO_TC.keys())
-def test_xdp_leaves_the_unusual_to_tc_unchanged(fast: Director, packet: Packet) -> None:
+def test_xdp_passes_special_packets_to_tc_unchanged(fast: Director, packet: Packet) -> None:
     fast.serve(4, Protocol.UDP)
     fast.run(datagram())
     fast.run(datagram())
@@ -631,12 +631,12 @@ def test_xdp_drops_a_frame_that_it_has_changed_and_cannot_finish(fast: Director)
     try:
         ran = fast.xdp(bytes(metadata) + data, metadata=metadata)
     except OSError:
-        pytest.skip("this kernel's test runs take no packet with so much before it")
+        pytest.skip("test runs on this kernel do not accept this much metadata")
     assert ran.verdict == XDP_DROP
     assert {reason.name for reason in ran.reasons} == {"DROP_REWRITE"}
 
 
-def test_xdp_moves_states_and_counts_like_tc(fast: Director) -> None:
+def test_xdp_updates_states_and_counters_like_tc(fast: Director) -> None:
     key = fast.serve(4)
     for flags in ("S", "A"):
         fast.run(syn(flags=flags))

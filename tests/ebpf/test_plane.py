@@ -1,5 +1,5 @@
-"""The plane with real traffic between namespaces: every forwarding method, both families, and what a client of the servers'
-own network meets.
+"""The eBPF data plane with real traffic between namespaces: every forwarding method, IPv4 and IPv6, and clients on the real
+servers' network.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def serve(plane: Plane, key: ServiceKey, *servers: ServerEntry) -> None:
 
 
 def ask(network: Network, space: str, key: ServiceKey, size: int = 0) -> str:
-    """Connect, exchange ``size`` bytes, and return what the server said: its name and the address it saw."""
+    """Connect, exchange ``size`` bytes, and return the server's greeting: its name and the client address that it saw."""
     family = socket.AF_INET6 if ":" in key.endpoint.address else socket.AF_INET
     with network.socket(space, protocol_kind(key.protocol), family) as sock:
         sock.connect((key.endpoint.address, key.endpoint.port))
@@ -65,7 +65,7 @@ def ask(network: Network, space: str, key: ServiceKey, size: int = 0) -> str:
     ids=["v4", "v6"],
 )
 @pytest.mark.parametrize("forwarding", [Forwarding.NAT, Forwarding.FULLNAT])
-def test_translated_connections_carry_bytes_and_show_the_client_or_the_director(
+def test_nat_shows_the_client_address_and_fullnat_the_director_address(
     network: Network,
     plane: Plane,
     servers: Servers,
@@ -82,12 +82,12 @@ def test_translated_connections_carry_bytes_and_show_the_client_or_the_director(
         assert ask(network, "client", key, size) == f"A {seen}"
 
 
-def test_direct_routing_reaches_a_server_that_has_the_virtual_address_itself(network: Network, plane: Plane) -> None:
+def test_direct_routing_reaches_a_server_that_has_the_vip(network: Network, plane: Plane) -> None:
     with network.inside("servers"), netlink() as ip:
         for name, value in (("arp_ignore", "1"), ("arp_announce", "2")):
             Path(f"/proc/sys/net/ipv4/conf/all/{name}").write_text(value)
         ip.addr("add", index=index_of(ip, "lo"), address=VIRTUAL, prefixlen=32)
-        ip.route("add", dst="10.1.0.2/32", gateway="10.3.0.1")  # answers go straight to the client
+        ip.route("add", dst="10.1.0.2/32", gateway="10.3.0.1")  # replies go directly to the client
     own = Servers(network, addresses={"D": VIRTUAL})
     try:
         for protocol in (Protocol.TCP, Protocol.UDP):
@@ -122,7 +122,7 @@ def test_a_client_on_the_servers_own_network_is_served_by_fullnat_and_not_by_nat
             ip.addr("del", index=index_of(ip, "inside"), address="10.2.0.240", prefixlen=32)
 
 
-def test_check_says_that_nat_fails_for_clients_of_the_servers_network(network: Network, tmp_path: Path) -> None:
+def test_check_warns_that_nat_fails_for_clients_on_the_server_network(network: Network, tmp_path: Path) -> None:
     file = tmp_path / "relevo.conf"
     text = "virtual_server 10.2.0.240 80 {{\n protocol TCP\n lb_kind {kind}\n real_server 10.2.0.11 80 {{\n }}\n}}\n"
     found = {}
@@ -137,11 +137,11 @@ def test_check_says_that_nat_fails_for_clients_of_the_servers_network(network: N
                 check=False,
             )
         found[kind] = [f["message"] for f in json.loads(done.stdout)]
-    assert any("on the virtual server's own network 10.2.0.0/24" in message for message in found["NAT"])
-    assert not any("own network" in message for message in found["FULLNAT"])
+    assert any("on the same subnet as the VIP (10.2.0.0/24)" in message for message in found["NAT"])
+    assert not any("same subnet" in message for message in found["FULLNAT"])
 
 
-def test_a_closed_plane_forwards_on_and_is_adopted_with_connections_and_counters(network: Network, servers: Servers) -> None:
+def test_closed_plane_keeps_forwarding_and_is_adopted_with_connections_and_counters(network: Network, servers: Servers) -> None:
     key = ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, 92))
     with running(network, "survivor") as first:
         serve(
@@ -179,7 +179,7 @@ def test_pins_of_another_layout_are_replaced(network: Network) -> None:
         assert not fresh.plane.open()[0].adopted
 
 
-def test_without_privilege_the_reason_is_named() -> None:
+def test_unavailable_reason_names_the_missing_capability() -> None:
     code = (
         "from relevo.host import libc; libc.keep_capabilities(frozenset());"
         "from relevo.planes.ebpf import unavailable_reason; print(unavailable_reason())"
@@ -190,16 +190,16 @@ def test_without_privilege_the_reason_is_named() -> None:
     assert "CAP_BPF" in done.stdout
 
 
-def test_pins_that_cannot_be_given_away_are_a_failure_of_the_plane(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After another error the balancer would end, and not try again."""
+def test_failed_chown_of_pins_raises_plane_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Any other exception would end the balancer process instead of causing a retry."""
     plane = EbpfPlane(tmp_path / "missing" / "plane")
     monkeypatch.setattr(plane, "open", lambda: None)
-    with pytest.raises(PlaneError, match="pins of the ebpf plane"):
+    with pytest.raises(PlaneError, match="cannot change the owner of the pinned eBPF objects"):
         plane.prepare((1, 1))
 
 
-def test_a_mark_that_a_filter_set_finds_its_service(network: Network, servers: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where no program is behind the firewall, the TC program runs after other filters, whatever was attached before."""
+def test_mark_set_by_a_tc_filter_selects_its_service(network: Network, servers: Servers, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without the netfilter program, the TC program runs after other filters, regardless of what was attached before."""
     monkeypatch.setattr(netfilter, "PROGRAM", "none")
     program = marker(5)
     try:
@@ -233,17 +233,17 @@ def test_a_mark_that_a_filter_set_finds_its_service(network: Network, servers: S
 
 
 @pytest.mark.parametrize(("virtual", "own"), [(VIRTUAL, "10.2.0.1"), (VIRTUAL_6, "fd00:2::1")], ids=["v4", "v6"])
-def test_a_server_on_this_node_may_have_an_address_and_port_of_its_own(
+def test_local_server_can_have_its_own_address_and_port(
     network: Network, plane: Plane, servers: Servers, virtual: str, own: str
 ) -> None:
-    """As IPVS serves a local server by NAT; here the socket that listens there gets the client's first segment."""
+    """IPVS serves a local server by NAT. This data plane assigns the client's first segment to the listening socket."""
     family = socket.AF_INET6 if ":" in own else socket.AF_INET
     key = ServiceKey(Protocol.TCP, Endpoint(virtual, 95))
     with network.socket("director", family=family) as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((own, 9000))
         listener.listen()
-        plane.observe()  # without TCX, a plane of another test may have taken the filter's place
+        plane.observe()  # without TCX, another test's data plane may have replaced the filter
         serve(plane, key, ServerEntry(endpoint=Endpoint(own, 9000)))
         with network.socket("client", family=family) as client:
             client.connect((virtual, 95))
@@ -273,7 +273,7 @@ def has_tcx() -> bool:
     return tuple(int(part) for part in platform.release().split(".")[:2]) >= (6, 6)
 
 
-def test_who_gives_up_lets_nobody_in_before_his_thread_has_ended(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cancelled_call_holds_the_lock_until_its_thread_ends(director: Director, monkeypatch: pytest.MonkeyPatch) -> None:
     begun, go = threading.Event(), threading.Event()
     monkeypatch.setattr(director.table, "observe", lambda: begun.set() or go.wait(10))
 

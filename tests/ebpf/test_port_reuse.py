@@ -1,4 +1,4 @@
-"""Ports and slots that are used again: clients choose source ports per destination, and closed connections make room."""
+"""Port reuse: clients choose source ports per destination, and closed connections release their ports and slots."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ OTHER_PORT = 443
 
 
 def sent(director: Director, packet: Packet, interface: int = 0) -> tuple[str, int, str, int]:
-    """Source and destination, with ports, of a packet that the program sends on."""
+    """Run a packet and return the source and destination, with ports, of the forwarded packet."""
     verdict, frame = director.run(packet, interface)
     assert verdict == REDIRECT
     left = (IP if frame[ETHERNET] >> 4 == 4 else IPv6)(frame[ETHERNET:])
@@ -48,13 +48,13 @@ def to_port(family: int, port: int, flags: str = "S") -> Packet:
 
 
 def answer(family: int, port: int) -> Packet:
-    """The server's answer to a port of the client."""
+    """Build the server's reply to a port of the client."""
     return from_server(ip(SERVER[family], CLIENT[family]) / TCP(sport=SERVER_PORT, dport=port, flags="SA"))
 
 
 @families
 def test_one_source_port_for_two_services_that_share_a_server(director: Director, family: int) -> None:
-    """The server would take both for one connection: the second gets another port there, and both clients' sides stay."""
+    """The server would see one connection, so the second gets another source port. The client side of both is unchanged."""
     for port in (PORT, OTHER_PORT):
         director.serve(family, port=port)
     client, seen, target, _ = sent(director, to_port(family, PORT))
@@ -67,7 +67,7 @@ def test_one_source_port_for_two_services_that_share_a_server(director: Director
     assert sent(director, to_port(family, OTHER_PORT, "A"))[1] == other
 
 
-def test_a_client_that_comes_from_a_replaced_port_gets_another_one(director: Director) -> None:
+def test_client_port_that_is_in_use_as_a_replacement_is_replaced(director: Director) -> None:
     for port in (PORT, OTHER_PORT):
         director.serve(port=port)
     sent(director, to_port(4, PORT))
@@ -76,7 +76,7 @@ def test_a_client_that_comes_from_a_replaced_port_gets_another_one(director: Dir
 
 
 def fullnat(director: Director) -> None:
-    """A service by FULLNAT with one local port."""
+    """Add a FULLNAT service with one local port."""
     director.serve(4, Protocol.TCP, server(SERVER[4], forwarding=FULLNAT))
     director.settings.local_port_count = 1
 
@@ -95,7 +95,7 @@ def test_the_port_of_a_closed_connection_is_free_after_a_second(director: Direct
     assert director.connection().client_port != CLIENT_PORT
 
 
-def test_the_port_of_an_open_connection_stays_its_own(director: Director) -> None:
+def test_port_of_an_open_connection_is_not_reused(director: Director) -> None:
     fullnat(director)
     sent(director, syn())
     director.let_pass(30, idle=True)
@@ -104,15 +104,15 @@ def test_the_port_of_an_open_connection_stays_its_own(director: Director) -> Non
 
 
 def close(director: Director, port: int) -> int:
-    """Let a client's port have a connection that ends with a reset; return its local port."""
+    """Open a connection from a client port, end it with a reset, and return its local port."""
     (local,) = {sent(director, syn(port=port, flags=flags))[1] for flags in "SAR"}
     return local
 
 
-def test_unused_ports_come_first_and_then_those_that_have_rested_longest(director: Director) -> None:
+def test_unused_ports_are_preferred_then_least_recently_used(director: Director) -> None:
     fullnat(director)
     ports = []
-    for count in (1, 2):  # of two ports, 24 tries miss one once in sixteen million times
+    for count in (1, 2):  # with two ports, the chance that 24 tries miss one is 1 in 16 million
         director.settings.local_port_count = count
         ports.append(close(director, 1000 + count))
         director.let_pass(2, idle=True)
@@ -123,7 +123,7 @@ def test_unused_ports_come_first_and_then_those_that_have_rested_longest(directo
 
 
 def test_a_syn_that_is_repeated_after_a_reset_gets_the_same_server_and_port(director: Director) -> None:
-    """The server had the port in TIME_WAIT and acknowledged the former connection; the client's reset has ended that."""
+    """The server had the port in TIME_WAIT and acknowledged the previous connection, which the client's reset then ended."""
     director.serve(4, Protocol.TCP, *(server(address, forwarding=FULLNAT) for address in (SERVER[4], SECOND[4])), scheduler="rr")
     local, port, target, _ = first = sent(director, syn())
     sent(director, from_server(ip(target, local) / TCP(sport=SERVER_PORT, dport=port, flags="A")), director.inside)
@@ -131,10 +131,10 @@ def test_a_syn_that_is_repeated_after_a_reset_gets_the_same_server_and_port(dire
     assert sent(director, syn()) == first
     for flags in "AR":
         sent(director, syn(flags=flags))
-    assert sent(director, syn())[2] != target, "after a connection that was open, the scheduler picks"
+    assert sent(director, syn())[2] != target, "the scheduler must run again after an established connection"
 
 
-def test_the_flags_of_a_replaced_port(director: Director) -> None:
+def test_replaced_port_sets_the_fullnat_and_own_address_flags(director: Director) -> None:
     for port in (PORT, OTHER_PORT):
         director.serve(port=port)
         sent(director, to_port(4, port))

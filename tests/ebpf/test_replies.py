@@ -1,4 +1,4 @@
-"""ICMP errors that are forwarded, and the director's own replies; scapy builds what is expected."""
+"""Forwarded ICMP errors and the director's own replies. The expected packets are built with scapy."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def quoted(header: Packet, kind: Kind, source: int, destination: int, size: int 
 
 
 def with_ports(packet: bytes, header: int, source: int, destination: int) -> bytes:
-    """The quoted packet with other ports and nothing else."""
+    """Return the quoted packet with only its ports changed."""
     return packet[:header] + source.to_bytes(2, "big") + destination.to_bytes(2, "big") + packet[header + 4 :]
 
 
@@ -99,7 +99,7 @@ def opened(director: Director, family: int, kind: Kind, method: Forwarding) -> S
 def error_about_clients_packet(
     director: Director, family: int, kind: Kind, method: Forwarding, error: Packet, *, size: int = 8, router: str = ""
 ) -> tuple[Packet, bytes]:
-    """An error from a server, or from a router in front of it, about a client's packet; and what the client must receive."""
+    """Return an error from a server or its router about a client's packet, and the packet that the client must receive."""
     fullnat = method is FULLNAT
     client, port = (LOCAL[family], local_port(director.connection())) if fullnat else (CLIENT[family], CLIENT_PORT)
     sent = quoted(ip(client, SERVER[family], 63), kind, port, SERVER_PORT, size)
@@ -127,7 +127,7 @@ def test_a_servers_error_reaches_the_client_about_the_packet_that_it_sent(
 @families
 @pytest.mark.parametrize("size", [8, 9, 20, 24, 27])
 @translations
-def test_errors_may_quote_more_or_less(director: Director, family: int, size: int, method: Forwarding) -> None:
+def test_errors_with_any_quote_length_are_translated(director: Director, family: int, size: int, method: Forwarding) -> None:
     kind, error = KINDS[0], next(iter(ERRORS[family].values()))
     opened(director, family, kind, method)
     packet, expected = error_about_clients_packet(director, family, kind, method, error, size=size)
@@ -136,9 +136,7 @@ def test_errors_may_quote_more_or_less(director: Director, family: int, size: in
 
 @families
 @translations
-def test_an_error_of_a_router_near_the_server_comes_from_the_virtual_address(
-    director: Director, family: int, method: Forwarding
-) -> None:
+def test_error_from_a_server_side_router_comes_from_the_vip(director: Director, family: int, method: Forwarding) -> None:
     kind, error = KINDS[1], next(iter(ERRORS[family].values()))
     opened(director, family, kind, method)
     packet, expected = error_about_clients_packet(director, family, kind, method, error, router=SECOND[family])
@@ -161,7 +159,7 @@ def test_an_error_changes_no_state_and_counts_no_traffic(director: Director, fam
 def error_about_reply(
     director: Director, family: int, kind: Kind, method: Forwarding, error: Packet, size: int = 8
 ) -> tuple[Packet, Packet]:
-    """An error from a router on the client's side about a reply; and what the server must receive."""
+    """Return an error from a client-side router about a reply, and the packet that the server must receive."""
     sent = quoted(ip(VIRTUAL[family], CLIENT[family], 62), kind, PORT, CLIENT_PORT, size)
     packet = ip(GATEWAY[family], VIRTUAL[family]) / error.copy() / Raw(sent)
     if method in (DR, TUN):
@@ -208,7 +206,7 @@ def test_a_wrong_checksum_of_an_error_stays_wrong(director: Director, family: in
 
 
 def strangers(family: int) -> dict[str, Packet]:
-    """Errors about packets of no connection, or that cannot be parsed."""
+    """Return errors that match no connection or cannot be parsed."""
     error = next(iter(ERRORS[family].values()))
     virtual, client = VIRTUAL[family], CLIENT[family]
     answer = ip(virtual, client) / UDP(sport=PORT, dport=CLIENT_PORT) / b"datagram"
@@ -265,12 +263,12 @@ def test_an_error_about_an_orphan_is_passed_to_the_stack(director: Director, fam
 
 
 ERROR_MOST = {4: 576, 6: 1280}
-"""Bytes of an ICMP error: RFC 1812 §4.3.2.3, RFC 4443 §2.4."""
+"""Maximum size of an ICMP error in bytes: RFC 1812 §4.3.2.3, RFC 4443 §2.4."""
 
 
 def icmp_reply_to(packet: Packet, error: Packet) -> bytes:
-    """The ICMP error that answers a frame, as scapy builds it: from where it was sent to, back where it came from; it quotes as
-    much of the packet as fits.
+    """Build the expected ICMP error for a frame with scapy. Source and destination are swapped, and the error quotes as much of
+    the packet as fits.
     """
     ethernet, inner = packet, packet.payload
     family = 4 if isinstance(inner, IP) else 6
@@ -370,7 +368,7 @@ OVERHEAD = {(4, 0): 20, (6, 0): 40, (4, 1): 32, (6, 1): 52}
 @pytest.mark.parametrize("outer", FAMILIES, ids=lambda family: f"outer-IPv{family}")
 @pytest.mark.parametrize("inner", FAMILIES, ids=lambda family: f"inner-IPv{family}")
 @pytest.mark.parametrize("over", [0, 1], ids=["fits", "one-byte-over"])
-def test_a_tunnels_own_headers_count_towards_the_size(director: Director, inner: int, outer: int, tunnel: int, over: int) -> None:
+def test_tunnel_headers_count_towards_the_mtu(director: Director, inner: int, outer: int, tunnel: int, over: int) -> None:
     key = director.serve(inner, Protocol.UDP, server(SERVER[outer], forwarding=TUN))
     director.server(key).tunnel, director.server(key).tunnel_port = tunnel, port_to(6080)
     fields = {"flags": "DF"} if inner == 4 else {}
@@ -397,7 +395,7 @@ PROTOCOL_OF_TUNNEL = {(4, 0): 4, (6, 0): 41}
 
 
 def router_reports_mtu(director: Director, inner: int, outer: int, tunnel: int, mtu: int) -> None:
-    """A router behind the director cannot forward a tunnel's packet; its error quotes eight bytes of the inner packet."""
+    """Run a router's ICMP error about an oversized tunnel packet. The error quotes eight bytes of the inner packet."""
     within = bytes(UDP(sport=50_000, dport=6080)) if tunnel else bytes(ip(CLIENT[inner], VIRTUAL[inner]))[:8]
     header = ip(LOCAL[outer], SERVER[outer])
     header.fields["proto" if outer == 4 else "nh"] = 17 if tunnel else PROTOCOL_OF_TUNNEL[inner, 0]
@@ -412,7 +410,7 @@ def router_reports_mtu(director: Director, inner: int, outer: int, tunnel: int, 
 def test_a_routers_path_mtu_limits_packets_through_a_tunnel(
     director: Director, inner: int, outer: int, tunnel: int, mtu: int
 ) -> None:
-    """No router can lower it below the kernel's own minimum."""
+    """A router cannot lower the path MTU below the kernel's minimum."""
     declared = Tunnel(TunnelKind.GUE, 6080) if tunnel else Tunnel()
     director.serve(inner, Protocol.UDP, server(SERVER[outer], forwarding=TUN, tunnel=declared))
     fields = {"flags": "DF"} if inner == 4 else {}
@@ -440,7 +438,7 @@ def test_a_path_mtu_expires(director: Director) -> None:
 
 
 @pytest.mark.parametrize("about", ["10.2.0.99", "10.99.0.1"])
-def test_path_mtu_errors_about_no_tunnel_are_ignored(director: Director, about: str) -> None:
+def test_path_mtu_errors_unrelated_to_a_tunnel_are_ignored(director: Director, about: str) -> None:
     director.serve(4, Protocol.UDP, server(SERVER[4], forwarding=TUN))
     header = IP(src=LOCAL[4], dst=about, proto=4)
     error = ip("10.2.0.77", LOCAL[4]) / too_big(4, 1000) / Raw(bytes(header) + bytes(8))
@@ -492,18 +490,18 @@ def orphaned(director: Director, family: int, method: Forwarding = NAT) -> Servi
 
 
 RESETS = {
-    "acknowledging": ({"flags": "A", "seq": 5, "ack": 0xFFFFFFF0}, 0, {"flags": "R", "seq": 0xFFFFFFF0, "ack": 0}),
-    "acknowledgment with data": ({"flags": "PA", "seq": 5, "ack": 9}, 100, {"flags": "R", "seq": 9, "ack": 0}),
-    "ending": ({"flags": "FA", "seq": 5, "ack": 9}, 0, {"flags": "R", "seq": 9, "ack": 0}),
-    "ending without acknowledging": ({"flags": "F", "seq": 5}, 0, {"flags": "RA", "seq": 0, "ack": 6}),
-    "data without acknowledgment": ({"flags": "P", "seq": 0xFFFFFFFF}, 11, {"flags": "RA", "seq": 0, "ack": 10}),
-    "nothing": ({"flags": "", "seq": 5}, 0, {"flags": "RA", "seq": 0, "ack": 5}),
+    "ACK": ({"flags": "A", "seq": 5, "ack": 0xFFFFFFF0}, 0, {"flags": "R", "seq": 0xFFFFFFF0, "ack": 0}),
+    "ACK with data": ({"flags": "PA", "seq": 5, "ack": 9}, 100, {"flags": "R", "seq": 9, "ack": 0}),
+    "FIN": ({"flags": "FA", "seq": 5, "ack": 9}, 0, {"flags": "R", "seq": 9, "ack": 0}),
+    "FIN without ACK": ({"flags": "F", "seq": 5}, 0, {"flags": "RA", "seq": 0, "ack": 6}),
+    "data without ACK": ({"flags": "P", "seq": 0xFFFFFFFF}, 11, {"flags": "RA", "seq": 0, "ack": 10}),
+    "no flags": ({"flags": "", "seq": 5}, 0, {"flags": "RA", "seq": 0, "ack": 5}),
     "options and urgent data": (
         {"flags": "PUA", "seq": 5, "ack": 9, "urgptr": 3, "options": [("Timestamp", (1, 2)), ("NOP", None), ("NOP", None)]},
         3,
         {"flags": "R", "seq": 9, "ack": 0},
     ),
-    "options without acknowledging": (
+    "options without ACK": (
         {"flags": "F", "seq": 5, "options": [("Timestamp", (1, 2)), ("NOP", None), ("NOP", None)]},
         7,
         {"flags": "RA", "seq": 0, "ack": 13},
@@ -536,7 +534,7 @@ def test_every_forwarding_method_resets_its_orphans(director: Director, family: 
     assert checksums_are_right(ran.packet)
 
 
-def test_a_padded_segment_is_reset_by_its_own_length(director: Director) -> None:
+def test_reset_of_a_padded_segment_ignores_the_padding(director: Director) -> None:
     orphaned(director, 4)
     packet = bytes(syn(flags="F")) + bytes(6)
     assert Ether(director.tc(packet).frame)[TCP].ack == 1001

@@ -1,4 +1,4 @@
-"""UDP has no end, but a question has its answer: then it needs no place, no port and no share of a limit. Streams keep theirs."""
+"""An answered short UDP flow gives up its table slot, its local port and its share of a limit. UDP streams keep theirs."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def serve(director: Director, method: Forwarding = NAT, port: int = PORT, shield
 
 
 def ask(director: Director, source: int, port: int = PORT, *, times: int = 1, answers: int = 1) -> bool:
-    """Send datagrams from a client's port, and the server's answers; return whether they got through."""
+    """Send datagrams from a client port, then the server's replies. Return whether they were forwarded."""
     question = bytes(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(sport=source, dport=port)))
     verdict, frame = [director.run(question) for _ in range(times)][-1]
     if verdict != REDIRECT:
@@ -35,7 +35,7 @@ def sources(director: Director) -> set[int]:
 
 
 @pytest.mark.parametrize(("method", "answers"), [(NAT, 1), (NAT, 0), (FULLNAT, 1), (DR, 0)], ids=str)
-def test_questions_make_room_in_a_full_table_and_streams_stay(director: Director, method: Forwarding, answers: int) -> None:
+def test_full_table_evicts_short_flows_and_keeps_streams(director: Director, method: Forwarding, answers: int) -> None:
     director.settings.bucket_mask = 1  # sixteen slots
     serve(director, method)
     assert ask(director, 1, times=3, answers=answers)
@@ -45,7 +45,7 @@ def test_questions_make_room_in_a_full_table_and_streams_stay(director: Director
     assert sources(director) >= ({1} if method is DR else {1, 2})
 
 
-def test_the_oldest_question_goes_first(director: Director) -> None:
+def test_oldest_short_flow_is_evicted_first(director: Director) -> None:
     director.settings.bucket_mask = 1
     serve(director)
     for source in range(100, 124):
@@ -54,7 +54,7 @@ def test_the_oldest_question_goes_first(director: Director) -> None:
     assert sources(director) == set(range(108, 124))
 
 
-def test_a_stream_makes_room_after_two_minutes_of_silence(director: Director) -> None:
+def test_stream_can_be_evicted_after_two_idle_minutes(director: Director) -> None:
     director.settings.bucket_mask = 1
     serve(director)
     assert [ask(director, source, times=3) for source in range(100, 117)] == [True] * 16 + [False]
@@ -63,7 +63,7 @@ def test_a_stream_makes_room_after_two_minutes_of_silence(director: Director) ->
 
 
 @pytest.mark.parametrize(("port", "times", "yields"), [(PORT, 2, True), (PORT, 3, False), (DNS, 9, True)])
-def test_an_answered_question_gives_its_local_port_up(director: Director, port: int, times: int, yields: bool) -> None:
+def test_answered_short_flow_releases_its_local_port(director: Director, port: int, times: int, yields: bool) -> None:
     serve(director, FULLNAT, port)
     director.settings.local_port_count = 1
     assert ask(director, 1, port, times=times)
@@ -71,10 +71,10 @@ def test_an_answered_question_gives_its_local_port_up(director: Director, port: 
     assert sources(director) == {2 if yields else 1}
 
 
-def test_a_question_keeps_its_local_port_while_its_answer_is_due(director: Director) -> None:
+def test_short_flow_keeps_its_local_port_while_a_reply_is_expected(director: Director) -> None:
     serve(director, FULLNAT)
     director.settings.local_port_count = 1
-    director.settings.hz *= 10  # a long second
+    director.settings.hz *= 10  # make one second last ten times as long
     before = director.instance.reasons()[Reason.DROP_NO_LOCAL_PORT]
     assert (ask(director, 1, answers=0), ask(director, 2)) == (True, False)
     assert director.instance.reasons()[Reason.DROP_NO_LOCAL_PORT] == before + 1
@@ -82,8 +82,8 @@ def test_a_question_keeps_its_local_port_while_its_answer_is_due(director: Direc
     assert ask(director, 2)
 
 
-def test_only_queries_of_dns_end_before_their_time_out(director: Director) -> None:
-    """A telephone registers with two datagrams, and is called minutes later. A VPN may have the port of DNS."""
+def test_only_dns_queries_expire_before_the_udp_timeout(director: Director) -> None:
+    """A VoIP phone registers with two datagrams and is called minutes later. A VPN may use the DNS port."""
     for port in (PORT, DNS):
         serve(director, port=port)
     assert all((ask(director, 1), ask(director, 2, DNS), ask(director, 3, DNS, times=3)))
@@ -94,7 +94,7 @@ def test_only_queries_of_dns_end_before_their_time_out(director: Director) -> No
 
 
 @pytest.mark.parametrize(("method", "answers"), [(NAT, 1), (NAT, 2), (DR, 0)], ids=str)
-def test_one_question_after_the_other_is_one_at_a_time(director: Director, method: Forwarding, answers: int) -> None:
+def test_sequential_short_flows_stay_below_the_connection_limit(director: Director, method: Forwarding, answers: int) -> None:
     serve(director, method, shield=Shield(src_conn_cur=2))
     for first in (100, 200):
         director.instance.sweep()
@@ -102,7 +102,7 @@ def test_one_question_after_the_other_is_one_at_a_time(director: Director, metho
 
 
 @pytest.mark.parametrize(("times", "answers", "later"), [(1, 0, True), (3, 1, False)], ids=["unanswered", "streams"])
-def test_limits_count_streams_and_questions_that_wait(director: Director, times: int, answers: int, later: bool) -> None:
+def test_connection_limit_counts_streams_and_unanswered_flows(director: Director, times: int, answers: int, later: bool) -> None:
     serve(director, shield=Shield(src_conn_cur=2))
     assert all(ask(director, source, times=times, answers=answers) for source in (1, 2))
     director.instance.sweep()
@@ -112,7 +112,7 @@ def test_limits_count_streams_and_questions_that_wait(director: Director, times:
     assert ask(director, 3) is later
 
 
-def test_questions_make_room_among_the_local_ports_of_all_servers(director: Director) -> None:
+def test_full_translation_map_evicts_short_flows(director: Director) -> None:
     serve(director, FULLNAT)
     room = director.instance.maps["translations"].max_entries
     question = bytearray(bytes(from_client(IP(src=CLIENT[4], dst=VIRTUAL[4]) / UDP(dport=PORT, chksum=0))))

@@ -1,4 +1,4 @@
-"""Limits of each source: new connections a second, and open ones."""
+"""Per-source limits on the rate of new connections and on the number of open connections."""
 
 from __future__ import annotations
 
@@ -26,15 +26,13 @@ def state_of(director: Director, key: ServiceKey) -> ShieldState:
 
 
 def opened(director: Director, ports: range, family: int = 4, **fields: str) -> int:
-    """How many of these connections a client gets."""
+    """Try to open a connection from each port, and return how many succeed."""
     return sum(director.run(syn(family, port, **fields))[0] == REDIRECT for port in ports)
 
 
 @families
 @pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.UDP])
-def test_a_source_opens_as_many_at_once_as_it_may_and_others_are_not_concerned(
-    director: Director, family: int, protocol: Protocol
-) -> None:
+def test_source_is_limited_to_its_burst_without_affecting_others(director: Director, family: int, protocol: Protocol) -> None:
     key = director.serve(family, protocol, shield=Shield(src_conn_rate=3, src_conn_burst=5))
 
     def first(port: int, client: str = "") -> Packet:
@@ -43,7 +41,7 @@ def test_a_source_opens_as_many_at_once_as_it_may_and_others_are_not_concerned(
     verdicts = [director.run(first(1000 + number))[0] for number in range(7)]
     assert verdicts == [REDIRECT] * 5 + [SHOT] * 2
     assert director.tc(first(2000)).reasons == {Reason.DROP_SOURCE_RATE: 1}
-    assert director.run(first(1000))[0] == REDIRECT  # an open connection goes on
+    assert director.run(first(1000))[0] == REDIRECT  # an open connection is not affected
     assert director.run(first(1000, ANOTHER[family]))[0] == REDIRECT
     state = state_of(director, key)
     client = "10.7.0.2" if family == 4 else "fd00:7::/64"
@@ -54,13 +52,13 @@ def test_a_source_opens_as_many_at_once_as_it_may_and_others_are_not_concerned(
 def test_xdp_and_tc_take_one_token_for_a_connection(director: Director) -> None:
     director.serve(shield=Shield(src_conn_rate=3, src_conn_burst=4))
     for port in range(1000, 1004):
-        assert director.xdp(syn(port=port)).verdict == XDP_PASS  # it is open, and TC has the way
+        assert director.xdp(syn(port=port)).verdict == XDP_PASS  # XDP opens the connection, and TC resolves the route
         assert director.run(syn(port=port))[0] == REDIRECT
     refused = director.xdp(syn(port=1004))
     assert (refused.verdict, refused.reasons) == (XDP_DROP, {Reason.DROP_SOURCE_RATE: 1})
 
 
-def test_tokens_come_back_with_time(director: Director) -> None:
+def test_tokens_are_refilled_over_time(director: Director) -> None:
     director.serve(shield=Shield(src_conn_rate=2, src_conn_burst=4))
     assert opened(director, range(1000, 1010)) == 4
     key, value = next(iter(director.instance.maps["sources"].batches(16)))
@@ -70,7 +68,7 @@ def test_tokens_come_back_with_time(director: Director) -> None:
     assert opened(director, range(2000, 2010)) == 3
 
 
-def test_open_connections_are_those_of_the_table(director: Director) -> None:
+def test_open_connection_limit_follows_the_table(director: Director) -> None:
     director.serve(shield=Shield(src_conn_cur=4))
     director.instance.sweep()
     assert opened(director, range(1000, 1010)) == 4
@@ -85,7 +83,7 @@ def test_open_connections_are_those_of_the_table(director: Director) -> None:
 
 
 @pytest.mark.parametrize("end", ["FA", "RA"])
-def test_one_after_the_other_is_one_at_a_time(director: Director, end: str) -> None:
+def test_sequential_connections_stay_below_the_limit(director: Director, end: str) -> None:
     director.serve(shield=Shield(src_conn_cur=2))
     director.instance.sweep()
     for port in range(1000, 1050):
@@ -94,7 +92,7 @@ def test_one_after_the_other_is_one_at_a_time(director: Director, end: str) -> N
     assert len(director.connections()) == 50
 
 
-def test_what_ended_before_a_count_began_is_not_subtracted_from_it(director: Director) -> None:
+def test_connections_closed_before_a_sweep_are_not_subtracted_from_its_count(director: Director) -> None:
     director.serve(shield=Shield(src_conn_cur=3))
     director.instance.sweep()
     for port in range(1000, 1020):
@@ -107,13 +105,13 @@ def test_what_ended_before_a_count_began_is_not_subtracted_from_it(director: Dir
             director.instance.delete(place, entry.client_port)
 
 
-def test_datagrams_without_connection_are_none_that_is_open(director: Director) -> None:
+def test_one_packet_datagrams_do_not_count_as_open_connections(director: Director) -> None:
     director.serve(4, Protocol.UDP, shield=Shield(src_conn_cur=2), one_packet=True)
     director.instance.sweep()
     assert [director.run(datagram(port=port))[0] for port in range(1000, 1009)] == [REDIRECT] * 9
 
 
-def test_random_histories_leave_the_count_that_the_table_has(director: Director) -> None:
+def test_open_count_matches_the_table_in_random_scenarios(director: Director) -> None:
     chosen = random.Random(11)
     director.serve(shield=Shield(src_conn_cur=1000, src_prefix_v4=24))
     for _ in range(30):
@@ -130,8 +128,8 @@ def test_random_histories_leave_the_count_that_the_table_has(director: Director)
         assert (int.from_bytes(share[:4], "little"), int.from_bytes(share[4:8], "little")) == (done, open_now)
 
 
-def test_without_sweeps_nobody_is_refused_for_what_is_open(director: Director) -> None:
-    """A daemon that does not run must not make a source's count grow without end."""
+def test_open_connection_limit_is_suspended_without_sweeps(director: Director) -> None:
+    """While the daemon is not running, a source's count must not grow indefinitely."""
     director.serve(shield=Shield(src_conn_cur=2))
     director.instance.sweep()
     assert opened(director, range(1000, 1005)) == 2
@@ -139,7 +137,7 @@ def test_without_sweeps_nobody_is_refused_for_what_is_open(director: Director) -
     assert opened(director, range(2000, 2005)) == 5
 
 
-def test_a_prefix_can_be_one_source_and_who_is_allowed_has_no_limit(director: Director) -> None:
+def test_prefix_can_be_one_source_and_allowed_clients_are_unlimited(director: Director) -> None:
     director.serve(shield=Shield(src_conn_rate=1, src_conn_burst=3, src_prefix_v4=16))
     assert sum(opened(director, range(1000, 1001), client=f"10.7.0.{last}") for last in range(2, 12)) == 3
     asyncio.run(director.plane.change_access(AccessChange(allow=("10.7.0.99",)), 0))
@@ -153,7 +151,7 @@ def test_segments_that_open_nothing_take_no_tokens(director: Director) -> None:
     assert opened(director, range(1000, 1005)) == 2
 
 
-def test_limits_change_a_thousand_times_and_each_counts_at_once(director: Director) -> None:
+def test_limit_can_change_1000_times_and_applies_immediately(director: Director) -> None:
     key = director.serve(shield=Shield(src_conn_cur=1))
     director.instance.sweep()
     assert opened(director, range(1000, 1003)) == 1

@@ -1,4 +1,4 @@
-"""The TCP states of connections, cell by cell, with their time-outs and what they count as."""
+"""The TCP state table, cell by cell, with each state's timeout and its classification as active or inactive."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ EVENTS = ("S", "F", "A", "R")
 INPUT, OUTPUT, INPUT_ONLY = "input", "output", "input-only"
 VIEWS = (INPUT, OUTPUT, INPUT_ONLY)
 
-# state | next state on SYN FIN ACK RST, as seen from the client, from the server, and from the client when no answers pass
+# state | next state on SYN FIN ACK RST: from the client | from the server | from the client if replies bypass the director
 ORDINARY = """
 NO | SR CL ES CL | SS TW ES CL | SR CL ES CL
 ES | ES CW ES CL | ES FW ES CL | ES FW ES CL
@@ -116,7 +116,7 @@ def serve(director: Director, view: str, family: int = 4) -> ServiceKey:
 
 
 def see(director: Director, view: str, flags: str, family: int = 4) -> Connection:
-    """The connection after a segment."""
+    """Run a segment and return the resulting connection entry."""
     assert director.run(segment(view, flags, family), director.inside if view is OUTPUT else 0)[0] == REDIRECT
     return director.connection()
 
@@ -133,7 +133,7 @@ def in_state(director: Director, view: str, state: TcpState) -> ServiceKey:
 
 
 @pytest.mark.parametrize("cell", [*cells()], ids=cell_name)
-def test_a_segment_moves_the_state(director: Director, cell: tuple[bool, str, TcpState, str, TcpState]) -> None:
+def test_segment_causes_the_expected_transition(director: Director, cell: tuple[bool, str, TcpState, str, TcpState]) -> None:
     secure, view, state, event, following = cell
     director.settings.flags |= SettingFlag.SECURE_TCP if secure else 0
     key = in_state(director, view, state)
@@ -147,7 +147,7 @@ def test_a_segment_moves_the_state(director: Director, cell: tuple[bool, str, Tc
 @pytest.mark.parametrize("view", VIEWS)
 @pytest.mark.parametrize("state", CODES.values(), ids=lambda state: state.name)
 @pytest.mark.parametrize("flags", ["", "P", "U"], ids=["no-flags", "PSH", "URG"])
-def test_a_segment_of_no_event_closes(director: Director, view: str, state: TcpState, flags: str) -> None:
+def test_segment_without_syn_fin_ack_or_rst_closes(director: Director, view: str, state: TcpState, flags: str) -> None:
     key = in_state(director, view, state)
     entry = see(director, view, flags)
     assert TcpState(entry.state) is TcpState.CLOSE
@@ -159,7 +159,7 @@ PRECEDENCE = ("R", "S", "F", "A")
 
 @pytest.mark.parametrize("flags", ["".join(some) for some in product(*(("", flag) for flag in PRECEDENCE)) if "".join(some)])
 @pytest.mark.parametrize("view", VIEWS)
-def test_of_several_flags_the_first_of_rst_syn_fin_ack_is_the_event(director: Director, view: str, flags: str) -> None:
+def test_flag_precedence_is_rst_syn_fin_ack(director: Director, view: str, flags: str) -> None:
     in_state(director, view, TcpState.SYN_RECV)
     following = {(cell[3]): cell[4] for cell in cells() if cell[:3] == (False, view, TcpState.SYN_RECV)}
     assert TcpState(see(director, view, flags).state) is following[flags[0]]
@@ -178,7 +178,7 @@ WALKS = {
             (INPUT, "A", "TW"),
         ],
     ),
-    "NAT, the server ends": (Forwarding.NAT, [(INPUT, "S", "SR"), (INPUT, "A", "ES"), (OUTPUT, "FA", "FW"), (INPUT, "FA", "TW")]),
+    "NAT, server closes": (Forwarding.NAT, [(INPUT, "S", "SR"), (INPUT, "A", "ES"), (OUTPUT, "FA", "FW"), (INPUT, "FA", "TW")]),
     "NAT, refused": (Forwarding.NAT, [(INPUT, "S", "SR"), (OUTPUT, "RA", "CL")]),
     "DR": (Forwarding.DR, [(INPUT, "S", "SR"), (INPUT, "A", "ES"), (INPUT, "FA", "FW"), (INPUT, "A", "FW")]),
     "TUN": (Forwarding.TUN, [(INPUT, "S", "SR"), (INPUT, "A", "ES"), (INPUT, "R", "CL")]),
@@ -187,7 +187,9 @@ WALKS = {
 
 @pytest.mark.parametrize(("method", "walk"), WALKS.values(), ids=WALKS.keys())
 @pytest.mark.parametrize("family", [4, 6], ids=["IPv4", "IPv6"])
-def test_a_sequence_of_segments(director: Director, family: int, method: Forwarding, walk: list[tuple[str, str, str]]) -> None:
+def test_segment_sequence_passes_through_the_expected_states(
+    director: Director, family: int, method: Forwarding, walk: list[tuple[str, str, str]]
+) -> None:
     director.serve(family, Protocol.TCP, server(SERVER[family], forwarding=method))
     assert [TcpState(see(director, view, flags, family).state) for view, flags, _ in walk] == [CODES[code] for *_, code in walk]
 
@@ -203,14 +205,14 @@ def test_secure_tcp_establishes_only_after_the_servers_segment(director: Directo
 
 
 @pytest.mark.parametrize("state", [TcpState.ESTABLISHED, TcpState.SYN_RECV, TcpState.FIN_WAIT], ids=lambda state: state.name)
-def test_a_time_out_that_was_set_holds(director: Director, state: TcpState) -> None:
+def test_configured_timeout_is_applied(director: Director, state: TcpState) -> None:
     director.settings.timeout[state] = 33 * director.settings.hz
     in_state(director, INPUT, state)
     entry = see(director, INPUT, "S" if state is TcpState.SYN_RECV else "A")
     assert director.expires_in(entry) == pytest.approx(33, abs=0.5)
 
 
-def test_every_packet_restarts_the_time_out(director: Director) -> None:
+def test_every_packet_restarts_the_timeout(director: Director) -> None:
     key = serve(director, INPUT)
     director.insert(key, TcpState.ESTABLISHED, expires_s=1)
     assert director.expires_in(director.connection()) == pytest.approx(1, abs=0.5)
@@ -227,7 +229,7 @@ def test_datagrams_have_one_state_that_is_never_active(director: Director, famil
         assert holds(director, key) == (0, 1)
 
 
-def test_a_later_fragment_moves_no_state(director: Director) -> None:
+def test_later_fragment_does_not_change_the_state(director: Director) -> None:
     key = serve(director, INPUT)
     director.insert(key, TcpState.ESTABLISHED)
     header = {"src": CLIENT[4], "dst": VIRTUAL[4], "id": 77}
@@ -237,7 +239,7 @@ def test_a_later_fragment_moves_no_state(director: Director) -> None:
     assert director.connection().state == TcpState.ESTABLISHED
 
 
-# -- beginnings --------------------------------------------------------------------------------------------------------
+# -- new connections ---------------------------------------------------------------------------------------------------
 
 OPENERS = {"S": "SR", "SA": "SR", "SF": "SR", "SFA": "SR"}
 
@@ -271,7 +273,7 @@ def test_sloppy_tcp_does_not_open_with_a_reset(director: Director) -> None:
 
 @pytest.mark.parametrize("state", [TcpState.TIME_WAIT, TcpState.CLOSE], ids=lambda state: state.name)
 @pytest.mark.parametrize("view", [INPUT, INPUT_ONLY])
-def test_a_clients_port_is_used_again_at_once(director: Director, state: TcpState, view: str) -> None:
+def test_syn_on_a_closed_connection_is_rescheduled_immediately(director: Director, state: TcpState, view: str) -> None:
     key = in_state(director, view, state)
     newer = "10.2.0.12"
 
@@ -298,6 +300,6 @@ def test_a_syn_on_any_other_state_stays_with_its_server(director: Director, stat
 
 @pytest.mark.parametrize("state", [TcpState.TIME_WAIT, TcpState.CLOSE], ids=lambda state: state.name)
 @pytest.mark.parametrize("flags", ["A", "FA", "R"])
-def test_a_stray_segment_does_not_use_a_port_again(director: Director, state: TcpState, flags: str) -> None:
+def test_stray_segment_does_not_reopen_a_closed_connection(director: Director, state: TcpState, flags: str) -> None:
     in_state(director, INPUT, state)
     assert see(director, INPUT, flags).state != TcpState.SYN_RECV

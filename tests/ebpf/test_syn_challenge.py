@@ -1,4 +1,4 @@
-"""The shield: who is asked for a proof, what is one, and who passes afterwards."""
+"""The SYN challenge: which clients are challenged, which responses are valid, and which clients pass afterwards."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def segment(family: int = 4, port: int = CLIENT_PORT, **fields: object) -> Packe
 
 
 def asked(outcome: Outcome, family: int = 4) -> Packet:
-    """The answer that asks a client for a proof."""
+    """Assert that the outcome is a SYN challenge, and return its TCP header."""
     assert (outcome.verdict, outcome.reasons) == (REDIRECT, {Reason.REFUSED_STRANGER: 1})
     assert checksums_are_right(outcome.packet)
     answer = (IP if family == 4 else IPv6)(outcome.packet)
@@ -73,7 +73,7 @@ def state_of(director: Director, key: ServiceKey) -> ShieldState:
 
 @families
 @pytest.mark.parametrize("method", list(Forwarding), ids=lambda method: method.value)
-def test_a_stranger_costs_no_entry_and_passes_when_it_has_sent_the_number_back(
+def test_unverified_client_uses_no_entry_and_passes_after_the_challenge(
     director: Director, family: int, method: Forwarding
 ) -> None:
     key = director.serve(family, Protocol.TCP, server(SERVER[family], forwarding=method), shield=ALWAYS)
@@ -86,29 +86,29 @@ def test_a_stranger_costs_no_entry_and_passes_when_it_has_sent_the_number_back(
 
 
 @families
-def test_the_answer_is_no_longer_than_the_question_and_acknowledges_less_than_was_sent(director: Director, family: int) -> None:
+def test_challenge_is_shorter_than_the_syn_and_acknowledges_a_lower_number(director: Director, family: int) -> None:
     director.serve(family, Protocol.TCP, shield=ALWAYS)
     for sequence in (0, 1, 1000, 0x7FFFFFFF, 0xFFFF0000, 0xFFFFFFFF):
         question = segment(family, flags="S", seq=sequence, options=[("MSS", 1460), ("WScale", 7)]) / Raw(b"fast open")
         outcome = director.tc(question)
         assert len(outcome.frame) < len(bytes(question))
         below = (sequence - asked(outcome, family).ack) & 0xFFFFFFFF
-        assert below < 1 << 16  # netfilter and pf take 66 000
+        assert below < 1 << 16  # netfilter and pf accept a difference of up to 66 000
 
 
 @pytest.fixture
 def card(director: Director) -> Iterator[int]:
-    """The outside interface with XDP; what TC notes for it lasts, and so does the present second."""
+    """The outside interface with XDP attached. The entries that TC caches and the current second do not expire."""
     director.keep_neighbours()
     with director.with_xdp():
         yield director.outside
 
 
 @families
-def test_xdp_asks_as_tc_does_and_leaves_it_the_rest(director: Director, card: int, family: int) -> None:
+def test_xdp_challenges_like_tc_and_passes_other_segments_to_tc(director: Director, card: int, family: int) -> None:
     key = director.serve(family, shield=Shield(syn_proof=5))
     question = segment(family, flags="S", seq=77, options=[("MSS", 1460), ("WScale", 7)])
-    assert director.xdp(question, card).verdict == XDP_PASS  # the shield is down
+    assert director.xdp(question, card).verdict == XDP_PASS  # the SYN challenge is not active yet
     for port in range(7):
         director.run(segment(family, port=1000 + port, flags="S"))
     assert state_of(director, key).up
@@ -128,8 +128,8 @@ def test_xdp_asks_as_tc_does_and_leaves_it_the_rest(director: Director, card: in
     assert director.xdp(question, card).verdict == XDP_PASS
 
 
-def test_xdp_asks_only_whom_tc_has_just_asked_on_the_same_interface(director: Director, card: int) -> None:
-    """The card may have taken a tag off: such frames come to TC by the VLAN's interface, or not at all."""
+def test_xdp_challenges_only_after_tc_has_on_the_same_interface(director: Director, card: int) -> None:
+    """The NIC may have stripped a VLAN tag. Such frames reach TC through the VLAN interface, or not at all."""
     director.serve(shield=ALWAYS)
     assert director.xdp(syn(), card).verdict == XDP_PASS
     director.run(Ether(src=GATEWAY_MAC, dst=INSIDE_MAC) / syn()[IP], director.inside)
@@ -141,14 +141,14 @@ def test_xdp_asks_only_whom_tc_has_just_asked_on_the_same_interface(director: Di
     assert director.xdp(syn(), card).verdict == XDP_PASS
 
 
-def test_a_proof_is_not_valid_again_after_a_month(director: Director) -> None:
+def test_verification_stays_expired_after_a_month(director: Director) -> None:
     director.serve(shield=ALWAYS)
     prove(director)
     director.age("proofs", 0, 30 * 86_400 * 1000)
     asked(director.tc(syn()))
 
 
-def test_only_the_right_number_from_the_right_port_is_a_proof(director: Director) -> None:
+def test_only_the_correct_number_from_the_correct_port_verifies(director: Director) -> None:
     director.serve(shield=ALWAYS)
     number = asked(director.tc(syn())).ack
     for wrong in (
@@ -163,8 +163,8 @@ def test_only_the_right_number_from_the_right_port_is_a_proof(director: Director
 
 
 @pytest.mark.parametrize("wrong", [False, True], ids=["client", "guesser"])
-def test_while_somebody_guesses_two_numbers_in_a_row_are_a_proof(director: Director, wrong: bool) -> None:
-    """Both are close to the client's own, so that its router lets them pass."""
+def test_two_correct_responses_are_required_during_a_guessing_attack(director: Director, wrong: bool) -> None:
+    """Both numbers are close to the client's sequence number, so that its router accepts them."""
     key = director.serve(shield=ALWAYS)
     guessed = director.instance.maps["guessed"]
 
@@ -187,13 +187,13 @@ def test_while_somebody_guesses_two_numbers_in_a_row_are_a_proof(director: Direc
     assert len(director.connections()) == state_of(director, key).proven == (not wrong)
 
 
-def test_an_answer_of_another_shield_gets_none(director: Director) -> None:
-    """Two shields would answer each other without end."""
+def test_syn_ack_is_not_challenged(director: Director) -> None:
+    """Otherwise two nodes with the SYN challenge would reply to each other in a loop."""
     director.serve(shield=ALWAYS)
     assert director.tc(syn(flags="SA")).reasons == {Reason.PASS_NO_CONNECTION: 1}
 
 
-def test_a_network_of_64_bits_is_one_client_of_ipv6(director: Director) -> None:
+def test_ipv6_clients_are_verified_per_64_prefix(director: Director) -> None:
     director.serve(6, shield=ALWAYS)
     prove(director, 6)
     assert director.run(syn(6, client="fd00:7::77"))[0] == REDIRECT
@@ -201,9 +201,9 @@ def test_a_network_of_64_bits_is_one_client_of_ipv6(director: Director) -> None:
     assert director.tc(syn(6, client="fd00:8::2")).reasons == {Reason.REFUSED_STRANGER: 1}
 
 
-def test_a_shield_goes_up_above_its_rate_and_down_a_minute_after_the_last_such_second(director: Director) -> None:
+def test_challenge_activates_above_the_rate_and_deactivates_a_minute_later(director: Director) -> None:
     key = director.serve(shield=Shield(syn_proof=5))
-    director.settings.hz *= 1000  # a long second
+    director.settings.hz *= 1000  # make one second last 1000 times as long
     for port in range(5):
         director.run(syn(port=1000 + port))
     assert len(director.connections()) == 5
@@ -222,10 +222,10 @@ def test_a_shield_goes_up_above_its_rate_and_down_a_minute_after_the_last_such_s
 
 
 ADMITTED_COPY = b"\2\0\0\0\0\0" + b"\2\4relv"
-"""The hardware addresses of a copy that the filters have let pass (``bpf/loopback.h``)."""
+"""The MAC addresses of a packet copy that the firewall has accepted (``bpf/loopback.h``)."""
 
 
-def test_a_packet_that_the_filters_see_is_counted_once(director: Director) -> None:
+def test_packet_that_passes_the_firewall_is_counted_once(director: Director) -> None:
     key = director.serve(shield=Shield(syn_proof=5))
     director.settings.flags |= SettingFlag.FILTERS
     director.settings.hz *= 1000
@@ -237,7 +237,7 @@ def test_a_packet_that_the_filters_see_is_counted_once(director: Director) -> No
     asked(director.tc(syn()))
 
 
-def test_an_edited_shield_begins_anew_and_a_removed_one_asks_nobody(director: Director) -> None:
+def test_editing_the_challenge_resets_it_and_removing_it_disables_it(director: Director) -> None:
     key = director.serve(shield=ALWAYS)
     asked(director.tc(syn()))
     director.apply(EditService(ServiceEntry(key=key, shield=Shield(syn_proof=1000))))

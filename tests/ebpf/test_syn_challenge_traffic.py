@@ -1,4 +1,4 @@
-"""The shield with real clients: how soon they are served, and what firewalls between them and the director let pass."""
+"""The SYN challenge with real clients: the connection delay, and firewalls between the client and the director."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ table inet guard {
     }
 }
 """
-"""What a gateway of a household or an office has."""
+"""Typical rules of a home or office gateway."""
 
 
 @pytest.fixture(scope="module")
@@ -49,7 +49,7 @@ def servers(network: Network) -> Iterator[Servers]:
 
 @pytest.fixture(autouse=True)
 def strangers(plane: Plane) -> Iterator[None]:
-    """Nobody is known to the next test."""
+    """Clear the verified clients after each test."""
     yield
     instance, _ = plane.plane.open()
     for key in [*instance.maps["proofs"].keys()]:
@@ -57,7 +57,7 @@ def strangers(plane: Plane) -> Iterator[None]:
 
 
 def serve(network: Network, plane: Plane, virtual: str, server: str, forwarding: Forwarding = Forwarding.NAT) -> Endpoint:
-    """A service with a shield, whose server was reached before: in a fresh network, neighbours are found in a second or two."""
+    """Add a service with the SYN challenge. Connect once before, as neighbour resolution in a new network takes 1 or 2 s."""
     key = ServiceKey(Protocol.TCP, Endpoint(virtual, 90))
     entry = ServiceEntry(key=key, scheduler="rr")
     real = ServerEntry(endpoint=Endpoint(server, PORT), forwarding=forwarding)
@@ -117,8 +117,8 @@ def test_a_client_behind_a_gateway_that_drops_invalid_segments_is_served(
     assert state.shield.proven == 1
 
 
-@pytest.mark.skipif(bool(why_unfiltered()), reason="no program can be behind the filters of this kernel")
-def test_a_director_with_a_firewall_asks_first_and_then_has_it_look(network: Network, plane: Plane, servers: Servers) -> None:
+@pytest.mark.skipif(bool(why_unfiltered()), reason="this kernel cannot run netfilter BPF programs")
+def test_challenge_precedes_the_directors_firewall_which_still_applies(network: Network, plane: Plane, servers: Servers) -> None:
     rules = "table inet own {{\nchain in {{ type filter hook input priority filter; ip saddr 10.1.0.2 {}; }}\n}}\n"
     with network.inside("director"):
         subprocess.run(["nft", "-f", "-"], input=rules.format("accept"), text=True, check=True)

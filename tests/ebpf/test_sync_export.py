@@ -1,4 +1,4 @@
-"""Sync export: when a connection is synced (the kernel's rule), and every byte of the entry."""
+"""Sync export: when a connection is synced (by the kernel's rule), and the exact contents of the entry."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.ebpf.packets import CLIENT, CLIENT_PORT, PORT, SERVER, SERVER_PORT, V
 
 ALL = 1 << 30
 RECORD = 48
-"""Bytes of an IPv4 record with its header, padded."""
+"""Size of an IPv4 record in bytes, including its header and padding."""
 NONE = SyncExport(0)
 UNSYNCED = SyncExport.UNSYNCED | SyncExport.HALF_OPEN
 ES, CLOSE_WAIT, TIME_WAIT = TcpState.ESTABLISHED, TcpState.CLOSE_WAIT, TcpState.TIME_WAIT
@@ -145,9 +145,7 @@ def test_the_template_of_a_firewall_mark_has_the_mark(director: Director, ring: 
     assert (template.client, template.server_port) == (packed(CLIENT[4]), 0)
 
 
-def test_a_connection_in_use_is_synced_again_at_the_first_packet_after_half_of_its_time_out(
-    director: Director, ring: Ring
-) -> None:
+def test_active_connection_is_resynced_after_half_of_its_timeout(director: Director, ring: Ring) -> None:
     director.serve()
     for flags in ("S", "A", "PA"):
         director.run(syn(flags=flags))
@@ -158,7 +156,7 @@ def test_a_connection_in_use_is_synced_again_at_the_first_packet_after_half_of_i
         assert len(exported(ring)) == count
 
 
-def test_a_time_out_beyond_the_range_of_last_sync_is_cut_to_it(director: Director, ring: Ring) -> None:
+def test_timeout_beyond_the_range_of_last_sync_is_clamped(director: Director, ring: Ring) -> None:
     director.settings.timeout[ES] = 86_400 * director.settings.hz
     director.serve()
     for flags in ("S", "A", "PA"):
@@ -176,7 +174,7 @@ def refresh(director: Director, period: int, *, retries: int = 0, threshold: tup
 
 
 def counts(director: Director, ring: Ring, pauses: tuple[float, ...], **of: Any) -> list[int]:
-    """The number of entries that each packet exports, after a pause of so many seconds."""
+    """Send one packet after each pause (in seconds), and return the number of entries that each exports."""
     found = []
     for seconds in pauses:
         director.let_pass(seconds)
@@ -194,7 +192,7 @@ def test_with_a_refresh_period_alone_a_connection_is_synced_when_established_and
     assert counts(director, ring, (0, 0, 20, 60, 25, 0, 80, 25)) == [1, 0, 0, 0, 1, 0, 0, 1]
 
 
-def test_a_refresh_period_longer_than_half_of_the_time_out_is_cut_to_that(director: Director, ring: Ring) -> None:
+def test_refresh_period_is_clamped_to_half_of_the_timeout(director: Director, ring: Ring) -> None:
     refresh(director, 400)
     director.settings.timeout[ES] = 100 * director.settings.hz
     director.serve()
@@ -247,7 +245,7 @@ def test_sync_persist_mode_syncs_only_the_templates_of_persistent_connections(di
     director.delete_all()
     director.run(syn())
     assert counts(director, ring, (0, 2, 2, *[0] * 48, 2)) == [1, 1, *[0] * 49, 1], (
-        "the template is synced as often as the connection would be"
+        "the template must be synced as often as the connection would be"
     )
 
 
@@ -259,7 +257,7 @@ def test_sync_persist_mode_syncs_connections_without_persistence(director: Direc
     assert [entry.is_template for entry in exported(ring)] == [False]
 
 
-def test_the_template_of_a_quiet_connection_is_synced_before_half_of_its_time_out(director: Director, ring: Ring) -> None:
+def test_template_of_a_quiet_connection_is_synced_before_half_of_its_timeout(director: Director, ring: Ring) -> None:
     director.serve(persistence_timeout_s=60)
     director.run(syn())
     director.run(syn(flags="A"))
@@ -335,7 +333,7 @@ def test_an_unsynced_export_skips_entries_that_were_synced(director: Director, r
 def test_an_unsynced_export_has_connections_used_long_after_their_sync(
     director: Director, ring: Ring, used_since: float, again: int
 ) -> None:
-    """The peers would expire it that much earlier."""
+    """Otherwise the peers would expire the connection too early by that amount."""
     director.serve()
     for flags in ("S", "A", "PA"):
         director.run(syn(flags=flags))
@@ -354,9 +352,7 @@ def test_an_unsynced_export_skips_idle_connections_however_old_their_sync(direct
     assert export_all(director, ring, which=UNSYNCED) == []
 
 
-def test_a_connection_from_another_director_is_unsynced_only_after_a_packet_and_then_synced_at_once(
-    director: Director, ring: Ring
-) -> None:
+def test_imported_connection_is_exported_only_after_a_local_packet(director: Director, ring: Ring) -> None:
     key = director.serve()
     for port in (1, 2):
         director.insert(key, client_port=port, flags=ConnectionFlag.FOREIGN, packets=3)
@@ -364,7 +360,7 @@ def test_a_connection_from_another_director_is_unsynced_only_after_a_packet_and_
     director.run(syn(port=2, flags="A"))
     assert [entry.client_port for entry in exported(ring)] == [2]
     director.insert(key, client_port=2, flags=ConnectionFlag.FOREIGN)
-    assert export_all(director, ring, which=UNSYNCED) == [], "the peer has it again"
+    assert export_all(director, ring, which=UNSYNCED) == [], "an entry that the peer has synced again must not be exported"
     assert len(export_all(director, ring)) == 2
 
 

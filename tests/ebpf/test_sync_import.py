@@ -1,4 +1,4 @@
-"""Sync import: entries become connections of the table by IPVS's rules; those that cannot are kept or counted by reason."""
+"""Sync import: entries are inserted into the table by the rules of IPVS. Others are kept waiting or counted by reason."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def importer(director: Director) -> SyncImport:
 
 @families
 @pytest.mark.parametrize("forwarding", [Forwarding.NAT, Forwarding.DR, Forwarding.TUN])
-def test_the_client_s_next_segment_matches_an_imported_connection(
+def test_next_client_segment_matches_an_imported_connection(
     director: Director, importer: SyncImport, family: int, forwarding: Forwarding
 ) -> None:
     backend = server(SERVER[family], forwarding=forwarding)
@@ -79,7 +79,7 @@ def test_the_client_s_next_segment_matches_an_imported_connection(
     assert (director.server(key).active, director.server(key).inactive) == (1, 0)
 
 
-def test_connections_sent_by_one_director_are_the_same_at_another(director: Director, importer: SyncImport) -> None:
+def test_exported_connections_are_identical_after_import(director: Director, importer: SyncImport) -> None:
     """TCP, UDP, templates and a mark go through the ring and messages into an empty table."""
     ring = Ring(director.instance.maps["sync_ring"])
     ring.skip()
@@ -172,7 +172,7 @@ def test_the_number_of_waiting_entries_is_limited(
     assert importer.waiting(0.0) == 500
 
 
-def test_a_waiting_entry_expires_after_its_time_out(director: Director, importer: SyncImport) -> None:
+def test_waiting_entry_expires_after_its_timeout(director: Director, importer: SyncImport) -> None:
     director.serve()
     importer.receive([entry(to=SECOND[4], client_port=1, seconds=60), entry(to=SECOND[4], client_port=2, seconds=900)], 0.0)
     assert [importer.waiting(now) for now in (59.0, 60.0, 900.0)] == [2, 1, 0]
@@ -193,7 +193,7 @@ def test_nothing_is_imported_for_a_fullnat_server(director: Director, importer: 
     assert (dict(importer.refused), director.connections()) == ({UNSUITABLE: 1}, [])
 
 
-def test_entries_for_which_the_table_has_no_room_are_counted(director: Director, importer: SyncImport) -> None:
+def test_entries_that_do_not_fit_in_the_table_are_counted(director: Director, importer: SyncImport) -> None:
     key = director.serve()
     number = director.instance.maps["buckets"].max_entries * 8 * 2
     importer.receive(
@@ -206,7 +206,7 @@ def test_entries_for_which_the_table_has_no_room_are_counted(director: Director,
 
 
 @pytest.mark.parametrize("seconds", [ipvs_sync.MAX_SECONDS, 901])
-def test_no_entry_lives_longer_than_a_connection_of_this_node(director: Director, importer: SyncImport, seconds: int) -> None:
+def test_imported_timeout_is_limited_to_the_local_timeout(director: Director, importer: SyncImport, seconds: int) -> None:
     director.serve()
     importer.receive([entry(seconds=seconds)], 0.0)
     assert director.expires_in(director.connection()) == pytest.approx(900, abs=1)
@@ -214,7 +214,9 @@ def test_no_entry_lives_longer_than_a_connection_of_this_node(director: Director
 
 
 @pytest.mark.parametrize("seconds", [ipvs_sync.MAX_SECONDS, 0, 40])
-def test_no_template_lives_longer_than_the_service_s(director: Director, importer: SyncImport, seconds: int) -> None:
+def test_imported_template_timeout_is_limited_to_the_persistence_timeout(
+    director: Director, importer: SyncImport, seconds: int
+) -> None:
     director.serve(4, Protocol.TCP, persistence_timeout_s=60)
     importer.receive([entry(client_port=0, state=1, flags=TEMPLATE | INACTIVE, seconds=seconds)], 0.0)
     (template,) = director.templates()
@@ -222,28 +224,28 @@ def test_no_template_lives_longer_than_the_service_s(director: Director, importe
 
 
 def forged(director: Director) -> list[Entry]:
-    """Entries of a sender that knows the service and a server: twice as many as the table has room for."""
+    """Return forged entries for an existing service and server, twice as many as fit in the table."""
     count = director.instance.maps["buckets"].max_entries * 8 * 2
     return [entry(client=packed(f"10.7.{n >> 16}.1"), client_port=n & 0xFFFF) for n in range(count)]
 
 
-def test_new_clients_take_the_place_of_imports_that_fill_the_table(director: Director, importer: SyncImport) -> None:
+def test_new_clients_evict_imports_from_a_full_table(director: Director, importer: SyncImport) -> None:
     director.serve()
     importer.receive(forged(director), 0.0)
     assert importer.refused[NO_ROOM] > 0
     template = bytearray(bytes(syn()))
     clients = random_clients(4, 1000, 7)
-    # A few at first: on a slow machine the handshakes of many become older than a second, and yield before imports do.
+    # Start with a few: on a slow host, many handshakes take over a second, and are then evicted before the imports.
     assert {director.run(flow(template, client, port))[0] for client, port in clients[:20]} == {REDIRECT}
     assert sum(not each.flags & ConnectionFlag.FOREIGN for each in director.connections()) == 20
     assert {director.run(flow(template, client, port))[0] for client, port in clients[20:]} == {REDIRECT}
 
 
-def test_imports_take_no_place_of_this_node_s_connections_and_used_ones_stay(director: Director, importer: SyncImport) -> None:
-    """The connections of new clients are half-open here: others of theirs may replace them, but no import."""
+def test_imports_evict_no_local_connections_and_used_imports_stay(director: Director, importer: SyncImport) -> None:
+    """The new clients' connections are half-open. Other new clients may evict them, but imports may not."""
     director.serve()
     importer.receive([entry()], 0.0)
-    assert director.run(syn(flags="PA"))[0] == REDIRECT  # the peer's connection goes on here
+    assert director.run(syn(flags="PA"))[0] == REDIRECT  # the peer's connection continues on this node
     template = bytearray(bytes(syn()))
     clients = list(random_clients(4, 500, 9))
     for client, port in clients:
@@ -284,7 +286,7 @@ def test_corrupt_messages_are_imported_or_counted_and_the_table_stays_consistent
     chance, refused, decoded = random.Random(9), 0, 0
     for _ in range(COUNT):
         data = bytearray(corrupted(chance, seeds))
-        data[2:4] = len(data).to_bytes(2, "big")  # with the right size, the entries are read
+        data[2:4] = len(data).to_bytes(2, "big")  # the entries are only parsed if the size is correct
         found = ipvs_sync.decode(bytes(data))
         refused += len(found.refused)
         decoded += len(found.entries)
@@ -309,15 +311,13 @@ def test_a_later_entry_replaces_a_waiting_one(director: Director, importer: Sync
     assert (importer.waiting(0.0), director.connection().server) == (0, director.number(key, SERVER[4]))
 
 
-def test_a_waiting_entry_is_inserted_with_the_rest_of_its_time_out_unless_expired(
-    director: Director, importer: SyncImport
-) -> None:
+def test_waiting_entry_is_inserted_with_its_remaining_timeout_unless_expired(director: Director, importer: SyncImport) -> None:
     key = director.serve()
     importer.receive([entry(to=SECOND[4], seconds=900), entry(to=SECOND[4], client_port=9, seconds=100)], 0.0)
     director.apply(AddServer(key, server(SECOND[4])))
     importer.table_changed(300.0)
     assert round(director.expires_in(director.connection()), -1) == 600
-    assert (importer.waiting(0.0), importer.refused[NO_SERVER]) == (0, 2), "a retry is not counted again"
+    assert (importer.waiting(0.0), importer.refused[NO_SERVER]) == (0, 2), "a retry must not be counted again"
 
 
 def test_the_cache_of_targets_is_limited(director: Director, importer: SyncImport, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -332,7 +332,7 @@ def test_the_cache_of_targets_is_limited(director: Director, importer: SyncImpor
     assert len(importer._targets) <= 500
 
 
-def test_a_replaced_template_of_a_mark_is_removed_from_its_server_s_counter(director: Director, importer: SyncImport) -> None:
+def test_replaced_fwmark_template_is_removed_from_the_server_counter(director: Director, importer: SyncImport) -> None:
     key = ServiceKey.of_mark(7)
     director.apply(
         AddService(ServiceEntry(key=key, persistence_timeout_s=60)),

@@ -1,4 +1,4 @@
-"""The synchronisation daemon between a real sync ring and real sockets: role changes and failures."""
+"""The connection sync daemon with a real ring buffer and real sockets: role changes and failures."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ READ, MANY = 50, 600
 
 @pytest.fixture(autouse=True)
 def small_read_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The tests' ring has hardly more room than the default limit."""
+    """Lower the read limit, because the ring buffer of these tests holds barely more entries than the default."""
     monkeypatch.setattr(sync_export, "READ_LIMIT", READ)
 
 
 @pytest.fixture
 def peer(director: Director) -> Iterator[socket.socket]:
-    """A socket bound to 127.0.0.1: it receives what is sent there, rather than the daemon's socket bound to any address."""
+    """A socket bound to 127.0.0.1, which takes precedence over the daemon's socket on the wildcard address."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
@@ -67,7 +67,7 @@ def export(director: Director, count: int) -> None:
 
 
 def run(director: Director, given: SyncTask, dialogue: Callable[[Synchroniser], Awaitable[None]]) -> None:
-    """Run a daemon with this task during the dialogue."""
+    """Run a sync daemon with this task for the duration of the scenario."""
 
     async def live() -> None:
         daemon = Synchroniser(director.instance, director.table, given, lambda _: None)
@@ -118,7 +118,7 @@ def test_entries_left_in_the_ring_by_a_crashed_daemon_are_sent_by_the_next(direc
     assert entries_received(peer) == 3
 
 
-def test_entries_from_a_time_without_a_daemon_are_not_sent(director: Director, peer: socket.socket) -> None:
+def test_entries_left_from_before_sync_was_turned_off_are_not_sent(director: Director, peer: socket.socket) -> None:
     director.serve()
 
     async def dialogue(daemon: Synchroniser) -> None:
@@ -139,7 +139,7 @@ def key_file(tmp_path: Path) -> Path:
     return file
 
 
-def test_a_resync_that_fails_ends_as_not_full_and_the_next_one_is_sent(
+def test_failed_resync_is_marked_incomplete_and_the_next_one_is_sent(
     director: Director, peer: socket.socket, key_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     director.insert(director.serve())
@@ -170,7 +170,7 @@ def test_a_resync_that_fails_ends_as_not_full_and_the_next_one_is_sent(
     run(director, task(peer, key_file=str(key_file)), dialogue)
 
 
-def test_a_missing_key_file_is_a_problem_until_it_is_back(director: Director, peer: socket.socket, key_file: Path) -> None:
+def test_missing_key_file_is_a_problem_until_it_is_restored(director: Director, peer: socket.socket, key_file: Path) -> None:
     async def dialogue(daemon: Synchroniser) -> None:
         wanted = task(peer, key_file=str(key_file))
         key_file.rename(f"{key_file}-away")

@@ -1,4 +1,4 @@
-"""``relevo trace`` on the ebpf plane says where a connection then goes, and leaves everything as it was."""
+"""``relevo trace`` on the eBPF data plane predicts the server of a connection and changes no state."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PLACED = (Traced.CONNECTION, Traced.TEMPLATE, Traced.SCHEDULER)
 
 
 def serve(director: Director, chance: random.Random) -> tuple[int, ServiceKey]:
-    """A service of random servers, with or without persistence."""
+    """Add a service with random servers, with or without persistence."""
     family, protocol = chance.choice(FAMILIES), chance.choice((Protocol.TCP, Protocol.UDP))
     servers = [
         server(
@@ -43,7 +43,7 @@ def serve(director: Director, chance: random.Random) -> tuple[int, ServiceKey]:
     return family, key
 
 
-def test_a_connection_goes_where_the_trace_said_in_random_cases(director: Director) -> None:
+def test_trace_predicts_the_server_in_random_cases(director: Director) -> None:
     chance = random.Random(15)
     seen: dict[Traced, int] = dict.fromkeys(Traced, 0)
     for _ in range(CASES // PER_SERVICE):
@@ -80,7 +80,7 @@ def test_a_trace_changes_nothing(director: Director) -> None:
     assert director.entries() == []
 
 
-def test_the_address_of_another_node_is_said_to_be_elsewhere(director: Director) -> None:
+def test_vip_on_another_node_is_traced_as_elsewhere(director: Director) -> None:
     key = director.serve(4)
     director.table.close_addresses({VIRTUAL[4]})
     assert trace(director.instance, director.table, Flow(Endpoint(CLIENT[4], 1), key.endpoint)).by is Traced.ELSEWHERE
