@@ -1,1 +1,1 @@
-"""Dashboard, HTTP API and metrics: the faces of a running daemon, without privilege."""
+"""The dashboard, HTTP API and metrics of a running daemon. They run in an unprivileged process."""

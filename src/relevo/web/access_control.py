@@ -1,14 +1,14 @@
-"""Access control of the dashboard and the API: tokens, allowed host names, and protection against cross-site requests.
+"""Access control for the dashboard and the API: tokens, allowed host names, and protection against cross-site requests.
 
-``guard`` applies it to every request. A client's rights depend on which tokens the ``web`` block has:
+``middleware`` applies it to every request. A client's permission depends on the tokens in the ``web`` block:
 
-    configured       a client without a token    with the read_token    with the write_token
-    neither          reads                       reads                  reads
-    read_token       nothing                     reads                  nothing
-    write_token      reads                       reads                  writes
-    both             nothing                     reads                  writes
+    configured       without a token    with the read_token    with the write_token
+    neither          read               read                   read
+    read_token       none               read                   none
+    write_token      read               read                   write
+    both             none               read                   write
 
-Every client of the Unix socket may write: only the daemon's user can open it.
+Every client of the Unix socket may write, because only the daemon's user can open it.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from starlette.requests import cookie_parser
 COOKIE: Final = "relevo_token"
 """The cookie in which the sign-in page stores the token."""
 SAFE: Final = ("GET", "HEAD", "OPTIONS")
-"""Methods that change nothing (RFC 9110 §9.2.1)."""
+"""Safe (read-only) methods (RFC 9110 §9.2.1)."""
 LOCAL: Final = ("localhost",)
-"""Host names that always mean the browser's own machine, and so need no ``host_name``."""
-_OF_PROXIES: Final = "Have a reverse proxy pass the header Host on (nginx: proxy_set_header Host $host;)"
+"""Host names that always refer to the browser's own host, and therefore need no ``host_name``."""
+_OF_PROXIES: Final = "Configure any reverse proxy to forward the Host header (nginx: proxy_set_header Host $host;)"
 
 
 class Right(enum.IntEnum):
-    """What a client may do. Each right includes the lower ones."""
+    """A client's permission level. Each level includes the lower ones."""
 
     NOTHING = 0
     READ = 1
@@ -41,14 +41,14 @@ class Right(enum.IntEnum):
 
 
 class Refusal(NamedTuple):
-    """Why a request is not answered."""
+    """The status and reason with which a request is rejected."""
 
     status: HTTPStatus
     reason: str
 
 
 class Access(NamedTuple):
-    """The tokens, empty if not configured, and this node's host names. ``trusted`` is for the Unix socket, and allows all."""
+    """The tokens (empty if not configured) and this node's host names. ``trusted`` gives the Unix socket full access."""
 
     read_token: str = ""
     write_token: str = ""
@@ -56,7 +56,7 @@ class Access(NamedTuple):
     trusted: bool = False
 
     def right(self, headers: Mapping[str, str]) -> Right:
-        """Return what the client of a request may do."""
+        """Return the permission of the client that sent a request."""
         if self.trusted:
             return Right.WRITE
         token = shown_token(headers).strip().encode()  # compared in constant time, so that timing does not leak it
@@ -67,36 +67,35 @@ class Access(NamedTuple):
         return Right.NOTHING
 
     def knows(self, token: str) -> bool:
-        """Whether this is one of the tokens."""
+        """Whether ``token`` matches a configured token."""
         known = filter(None, (self.read_token, self.write_token))
         return any(hmac.compare_digest(token.strip().encode(), declared.encode()) for declared in known)
 
     def refusal(self, method: str, headers: Mapping[str, str]) -> Refusal | None:
-        """Return why a request must be refused whatever its token; ``None`` if it may go on.
+        """Return why a request must be rejected regardless of its token, or ``None`` if it may proceed.
 
-        A hostile page can make a browser send requests here: under a name of its own that resolves to this node (DNS rebinding),
-        or with our cookie (cross-site request forgery).
+        A malicious page can make a browser send requests here, either under its own host name that resolves to this node (DNS
+        rebinding), or with the sign-in cookie (cross-site request forgery).
         """
         host = _without_port(headers.get("host", ""))
-        # An IP address cannot be rebound, but a name resolves to whatever its owner likes.
+        # An IP address cannot be rebound, but the owner of a host name controls what it resolves to.
         if not self.trusted and not _is_address(host) and host not in (*LOCAL, *self.host_names):
-            unknown = "this node is not known by that name: write host_name into the web block"
+            unknown = "unknown host name in the Host header: add it as host_name to the web block"
             return Refusal(HTTPStatus.MISDIRECTED_REQUEST, f"{unknown}. {_OF_PROXIES}")
         if method in SAFE:
             return None
-        # Browsers name the sending site in Sec-Fetch-Site or Origin. Other clients send neither, and have no cookie to abuse.
+        # Browsers identify the sending site in Sec-Fetch-Site or Origin. Other clients send neither, and have no cookie.
         site = headers.get("sec-fetch-site", "")
         origin = headers.get("origin", "")
         if site not in ("", "same-origin", "none"):
-            return Refusal(HTTPStatus.FORBIDDEN, "another site sends this")
+            return Refusal(HTTPStatus.FORBIDDEN, "cross-site request rejected")
         if origin and _without_port(origin.partition("://")[2]) != host:  # without TLS, browsers send no Sec-Fetch-Site
-            either = "another site sends this, or a proxy hides the name that the browser has asked for"
-            return Refusal(HTTPStatus.FORBIDDEN, f"{either}. {_OF_PROXIES}, and write that name as host_name into the web block")
+            either = "the Origin and Host headers do not match: this is a cross-site request, or a proxy has rewritten Host"
+            return Refusal(HTTPStatus.FORBIDDEN, f"{either}. {_OF_PROXIES}, and add that name as host_name to the web block")
         return None
 
 
 def _without_port(host: str) -> str:
-    """Return a host without its port."""
     if host.startswith("["):
         return host.partition("]")[0][1:].lower()
     return host.partition(":")[0].lower()
@@ -111,7 +110,7 @@ def _is_address(host: str) -> bool:
 
 
 def shown_token(headers: Mapping[str, str]) -> str:
-    """Return the token of a request: as ``Bearer``, as the password of ``Basic``, or as the cookie that the log-in sets."""
+    """Return a request's token: the ``Bearer`` token, the ``Basic`` password, or the sign-in cookie."""
     kind, _, value = headers.get("authorization", "").partition(" ")
     match kind.lower():
         case "bearer":

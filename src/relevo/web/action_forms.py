@@ -1,4 +1,4 @@
-"""Turns a form of the dashboard into a request to the daemon and the question that confirms it; says what would remain."""
+"""Converts a dashboard form into a daemon request and its confirmation prompt, and computes the remaining capacity."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ from relevo.observe.service_names import is_same, title
 from relevo.observe.snapshot import ServerSnapshot, ServiceSnapshot, Snapshot
 
 QUESTIONS: Final = {
-    "drain": "Give {server} no new connections?",
-    "maint": "Take {server} out of service, and drop its connections?",
-    "ready": "Put {server} back into service, as its checks say?",
+    "drain": "Drain {server} (no new connections)?",
+    "maint": "Take {server} out of service and drop its connections?",
+    "ready": "Return {server} to service, subject to its health checks?",
 }
-"""The question before an order for servers, by its mode."""
+"""The confirmation prompt for a server override, by mode."""
 
 Form = Mapping[str, Sequence[str]]
-"""What a form sends: each name with its values."""
+"""A submitted form: the values of each field."""
 
 
 class Change(NamedTuple):
-    """What a form asks for, and the question whether that is meant."""
+    """The request that a form describes, and its confirmation prompt."""
 
     request: schema.Request
     question: Sentence
 
 
 def order(asked: Form) -> Change | None:
-    """Return what a form asks for; ``None`` if that is nothing that a page offers."""
+    """Return the change that a form describes, or ``None`` if the dashboard offers no such action."""
     match {name: values[0] for name, values in asked.items()}:
         case {"do": "server", "service": service, "server": _, "mode": "drain" | "maint" | "ready" as mode, **rest}:
             servers = asked["server"]
@@ -38,29 +38,29 @@ def order(asked: Form) -> Change | None:
             request = schema.Server(service, ",".join(servers), ServerMode(mode), reason=reason)
             return Change(request, Sentence(QUESTIONS[mode], server=", ".join(servers)))
         case {"do": "failover", "instance": instance}:
-            return Change(schema.Failover(instance), Sentence("Hand {instance} over to another node?", instance=instance))
+            return Change(schema.Failover(instance), Sentence("Fail over {instance} to another node?", instance=instance))
         case {"do": "back", "instance": instance}:
-            question = Sentence("Let this node take {instance} back?", instance=instance)
+            question = Sentence("Allow this node to become master of {instance} again?", instance=instance)
             return Change(schema.Failover(instance, back=True), question)
         case {"do": "reload"}:
-            return Change(schema.Reload(), Sentence("Read the configuration again?"))
+            return Change(schema.Reload(), Sentence("Reload the configuration?"))
         case {"do": "alert"}:
-            return Change(schema.TestAlert(), Sentence("Send an alert that says only that alerts arrive?"))
+            return Change(schema.TestAlert(), Sentence("Send a test alert?"))
     return None
 
 
 class Remains(NamedTuple):
-    """What a change would leave. ``decisive`` is what somebody has agreed to: if it is another by then, he is asked again."""
+    """The impact of a change. If ``decisive`` differs from the value that the user confirmed, the prompt is shown again."""
 
     sentences: list[Sentence]
     decisive: str
 
 
 def what_remains(asked: Form, snapshot: Snapshot) -> Remains:
-    """Say what a virtual server has left without the servers that are to be drained or taken out."""
+    """Return the capacity of a virtual server after the selected servers are drained or taken out of service."""
     name, mode = asked.get("service", [""])[0], asked.get("mode", [""])[0]
     services = snapshot.balancer.services
-    # The buttons send the name that logs have, which is the same for all members of a group.
+    # The buttons send the name used in logs, which all members of a group share.
     members = [virtual for virtual in services if virtual.name == name]
     members = members or [virtual for virtual in services if is_same(name, title(virtual))]
     if not members or mode not in ("drain", "maint"):
@@ -69,7 +69,7 @@ def what_remains(asked: Form, snapshot: Snapshot) -> Remains:
 
 
 def remains_without(virtual: ServiceSnapshot, names: Sequence[str], members: Sequence[ServiceSnapshot] = ()) -> Remains:
-    """Say what a virtual server has left without these real servers. The open connections are those of all ``members``."""
+    """Return a virtual server's capacity without these real servers. Active connections are summed over ``members``."""
 
     def is_meant(real: ServerSnapshot) -> bool:
         return any(is_same(name, real.endpoint) for name in names)
@@ -78,10 +78,10 @@ def remains_without(virtual: ServiceSnapshot, names: Sequence[str], members: Seq
     others = [real for real in virtual.real_servers if real.gets_connections and not is_meant(real)]
     weight = sum(real.weight for real in others)
     sentences = [
-        Sentence("Open connections there: {active}.", active=active),
-        Sentence("{count} servers remain, with weight {weight}.", count=len(others), weight=weight),
+        Sentence("Active connections: {active}.", active=active),
+        Sentence("Remaining servers: {count} (total weight {weight}).", count=len(others), weight=weight),
     ]
     goes_down = virtual.up and weight < virtual.quorum
     if goes_down:
-        sentences.append(Sentence("That is less than the quorum: {service} goes down.", service=title(virtual)))
-    return Remains(sentences, f"{len(others)} {goes_down}")  # connections come and go: nobody is asked again for these
+        sentences.append(Sentence("That is below the quorum, so {service} will go down.", service=title(virtual)))
+    return Remains(sentences, f"{len(others)} {goes_down}")  # a changed connection count does not repeat the prompt

@@ -1,12 +1,12 @@
-"""The arguments of the HTTP API's endpoints: how they are checked, and how they become requests to the daemon.
+"""Arguments of the HTTP API endpoints: their validation, and their conversion to daemon requests.
 
     GET /api/v1/connections?client=10.0.0.0/8&limit=5
         Listed(client="10.0.0.0/8", limit=5)
-        Listed.filter()              ConnectionFilter(client="10.0.0.0/8"); ValueError, and status 400, for what is no address
+        Listed.filter()              ConnectionFilter(client="10.0.0.0/8"); ValueError (status 400) for an invalid address
 
-A class is also a schema of the OpenAPI document, under its own name: a docstring below a field describes it there and in the
-reference, and ``Meta`` says what is allowed. Generated clients keep to that before they ask, and a test sends what the document
-allows and what it forbids. So a check in Python needs the same in the schema.
+Each class is also a schema in the OpenAPI document, so its name is public. A docstring below a field describes the field there
+and in the reference, and ``Meta`` defines the allowed values. Generated clients validate against the schema, and a test sends
+both allowed and forbidden values. Every validation in Python therefore needs an equivalent in the schema.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from relevo.observe.parse_time import Period, period
 from relevo.web.snapshot_cache import ServerStatus, ServiceStatus
 
 MAX_EVENTS: Final = MAX_SERVER_EVENTS + MAX_OTHER_EVENTS
-"""As many events as a daemon keeps."""
+"""The number of events that the daemon keeps."""
 _EMPTY_PERIOD: Final = Period(since_at=1.0, until_at=0.0)
-"""Contains no time, because it ends before it begins."""
+"""Matches no time, because it ends before it begins."""
 _DROP_DEFAULTS: Final = {**msgspec.to_builtins(ConnectionFilter()), "all": False}
 """The default of each argument of ``Dropped``, by name."""
 
@@ -39,7 +39,7 @@ _BYTE: Final = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
 _NETWORK: Final = rf"^{_BYTE}(\.{_BYTE}){{3}}/(3[0-2]|[12]?[0-9])$"
 _NETWORK_V6: Final = "^([0-9a-f]{1,4}:){1,7}:/(12[0-8]|1[01][0-9]|[1-9]?[0-9])$"
 _PREFIX: Final = [{"format": "ipv4"}, {"format": "ipv6"}, {"pattern": _NETWORK}, {"pattern": _NETWORK_V6}]
-"""An address or a prefix: JSON Schema has a format for the one, and none for the other."""
+"""An address or a prefix. JSON Schema has formats for addresses, but none for prefixes."""
 
 Number = Annotated[int, Meta(ge=0, le=2**31 - 1)]
 Port = Annotated[int, Meta(ge=0, le=65_535)]
@@ -69,27 +69,27 @@ class Arguments(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
 
 
 class Nothing(Arguments, frozen=True):
-    """No argument."""
+    """No arguments."""
 
 
-# -- looking ----------------------------------------------------------------------------------------------------------
+# -- queries ----------------------------------------------------------------------------------------------------------
 
 
 class Named(Arguments, frozen=True):
-    """Arguments of ``GET /status``: what to report on."""
+    """Arguments of ``GET /status``: the object to report on."""
 
     name: Annotated[str, Meta(max_length=256, examples=["VI_1"])] = ""
-    """An instance, a virtual or a real server, or a part of its name; everything without one."""
+    """Name, or part of the name, of a VRRP instance, virtual server or real server. If empty, everything is reported."""
 
 
 class Health(Named, frozen=True):
-    """Arguments of ``GET /health``: what to judge, and which level of problem makes the status 503."""
+    """Arguments of ``GET /health``: the object to evaluate, and the problem level that causes status 503."""
 
     level: Literal["warning", "critical"] = "critical"
-    """The lowest level of problem that makes the status 503."""
+    """The lowest problem level that causes status 503."""
 
     def fails(self, verdict: Verdict) -> bool:
-        """Whether the status has to say that something is bad."""
+        """Whether the response must have status 503."""
         return verdict.level in (Level.CRITICAL, self.level)
 
 
@@ -97,17 +97,17 @@ class SomeEvents(Arguments, frozen=True):
     """Arguments of ``GET /events/stream``: which events to send."""
 
     name: Annotated[str, Meta(max_length=256, examples=["VI_1"])] = ""
-    """Only events about an instance, a virtual server or a real server whose name is or contains this text."""
+    """Return only events of a VRRP instance, virtual server or real server whose name equals or contains this text."""
     kind: EventKind | None = None
-    """Only events of this kind."""
+    """Return only events of this kind."""
 
     @property
     def is_choosy(self) -> bool:
-        """Whether some events are left out."""
+        """Whether a name or kind filter is set."""
         return bool(self.name or self.kind)
 
     def concerns(self, event: Event, other_names: Collection[str] = ()) -> bool:
-        """Whether an event is meant; ``other_names`` are those that events have for ``name``."""
+        """Whether an event matches the filter. ``other_names`` are the aliases of ``name`` in events."""
         return concerns(event, [self.name, *other_names] if self.name else (), [self.kind] if self.kind else ())
 
 
@@ -117,17 +117,19 @@ class After(SomeEvents, frozen=True):
     after: Number | None = None
     """Return the events that follow the event with this number, oldest first. Without ``after``, return the latest events."""
     started_at: Annotated[float, Meta(ge=0)] | None = None
-    """The ``started_at`` of the answer that ``after`` was taken from. If the daemon has restarted since that answer, ``after``
-    is ignored, and the events begin with the new daemon's oldest."""
+    """The ``started_at`` of the response that ``after`` was taken from. If the daemon has restarted since then, ``after`` is
+    ignored and the list begins with the oldest event of the new run.
+    """
     limit: Annotated[int, Meta(ge=1, le=MAX_EVENTS)] = 1000
-    """The most entries to return."""
+    """Maximum number of entries to return."""
     wait_s: Annotated[float, Meta(ge=0, le=30)] = 0.0
-    """Seconds that the answer waits for an event, if there is none."""
+    """Seconds to wait for an event if there is none (long polling)."""
     since: Time = ""
-    """From this time on: ISO 8601, Unix seconds, ``2h`` ago, or ``3:12`` and ``yesterday`` in the zone of the node. Without
-    ``after``, the events of former daemons come too."""
+    """Start of the period: ISO 8601, Unix seconds, an age such as ``2h``, or ``3:12`` or ``yesterday`` in the node's time zone.
+    Without ``after``, events from previous runs of the daemon are included.
+    """
     until: Time = ""
-    """Up to the end of this second, minute or day."""
+    """End of the period, in the same formats as ``since``. The given second, minute or day is included."""
 
     def __post_init__(self) -> None:
         for word in (self.since, self.until):
@@ -142,65 +144,65 @@ class After(SomeEvents, frozen=True):
 
 
 class Counted(Arguments, frozen=True):
-    """Arguments of ``GET /summary``. Without counters, an answer stays the same while nothing happens, and has an ``ETag``."""
+    """Arguments of ``GET /summary``. Without counters, the response and its ``ETag`` change only when the state changes."""
 
     counters: bool = False
-    """With the counters of connections and bytes, which change all the time."""
+    """Include the connection and byte counters, which change continuously."""
 
 
 class Paged(Counted, frozen=True):
-    """Arguments that choose a page of ``GET /services`` or ``GET /servers``."""
+    """Pagination arguments of ``GET /services`` and ``GET /servers``."""
 
     after: Annotated[str, Meta(max_length=256)] = ""
-    """``next`` of the page before; the first page without one."""
+    """The ``next`` value of the previous page. If empty, the first page is returned."""
     limit: Annotated[int, Meta(ge=1, le=10_000)] = 100
-    """How many are on a page."""
+    """Maximum number of entries per page."""
 
 
 class SomeServices(Paged, frozen=True):
     """Arguments of ``GET /services``: which virtual servers to list."""
 
     name: Annotated[str, Meta(max_length=256, examples=["192.0.2.80"])] = ""
-    """Only this one, or those of this group or address; if there is none, those that have it as a part of their name."""
+    """Filter by virtual server name, group or address. If nothing matches exactly, names that contain this text match."""
     state: ServiceStatus | None = None
-    """Only those in this state."""
+    """Return only virtual servers in this state."""
 
 
 class SomeServers(Paged, frozen=True):
     """Arguments of ``GET /servers``: which real servers to list."""
 
     service: Annotated[str, Meta(max_length=256, examples=["TCP 192.0.2.80:80"])] = ""
-    """Only those of the virtual servers that ``/services`` has for this ``name``."""
+    """Filter by virtual server, matched like ``name`` in ``/services``."""
     name: Annotated[str, Meta(max_length=256, examples=["10.0.0.1:80"])] = ""
-    """Only this one, or those of this address; if there is none, those that have it as a part of their name."""
+    """Filter by real server name or address. If nothing matches exactly, names that contain this text match."""
     state: ServerStatus | None = None
-    """Only those in this state."""
+    """Return only real servers in this state."""
 
 
 # -- connections ------------------------------------------------------------------------------------------------------
 
 
 class Ends(Arguments, frozen=True):
-    """Arguments that choose connections to list or to drop. A connection must match every argument."""
+    """Filter for the connections to list or drop. A connection must match every argument."""
 
     protocol: Protocol | None = None
-    """Of this protocol."""
+    """Protocol of the connection."""
     client: Address = ""
-    """From this address or network."""
+    """Client address or prefix."""
     client_port: Port = 0
-    """From this port; 0 is any."""
+    """Client port; 0 matches any port."""
     virtual: Address = ""
-    """To this virtual address or network."""
+    """Virtual IP (VIP) or prefix."""
     virtual_port: Port = 0
-    """To this virtual port; 0 is any."""
+    """Port of the virtual server; 0 matches any port."""
     server: Address = ""
-    """To real servers of this address or network."""
+    """Real server address or prefix."""
     server_port: Port = 0
-    """To this port of real servers; 0 is any."""
+    """Port of the real server; 0 matches any port."""
     state: Annotated[str, Meta(max_length=32, examples=["ESTABLISHED"])] = ""
-    """In this state."""
+    """Connection state."""
     templates: bool | None = None
-    """Only persistence templates, or none of them."""
+    """If true, match only persistence templates. If false, exclude them."""
 
     def filter(self) -> ConnectionFilter:
         """Return the filter; ``ValueError`` for an invalid address."""
@@ -213,7 +215,7 @@ class Listed(Ends, frozen=True):
     """Arguments of ``GET /connections``: the connections that match every argument are listed."""
 
     limit: Annotated[int, Meta(ge=1, le=100_000)] = 1000
-    """The most entries to return."""
+    """Maximum number of entries to return."""
 
 
 class Dropped(Ends, frozen=True):
@@ -225,13 +227,13 @@ class Dropped(Ends, frozen=True):
         ]
     }
     all: bool = False
-    """Must be true to drop every connection, that is, when no other argument narrows the choice."""
+    """Must be true to drop all connections, that is, when no other argument is given."""
 
     def filter(self) -> ConnectionFilter:
-        """Return the filter; ``ValueError`` if it would drop everything and that was not said."""
+        """Return the filter; ``ValueError`` if it would drop all connections and ``all`` is not set."""
         connections = super().filter()
         if connections == ConnectionFilter() and not self.all:
-            raise ValueError("without an argument this would drop every connection: add all if that is meant")
+            raise ValueError("a request without a filter would drop every connection: set all to true to confirm")
         return connections
 
 
@@ -239,61 +241,61 @@ class Packet(Arguments, frozen=True):
     """Arguments of ``GET /trace``: the first packet of the connection to trace."""
 
     client: Host
-    """Its source address."""
+    """Source address of the packet."""
     virtual: Host
-    """Its destination address."""
+    """Destination address of the packet."""
     virtual_port: Port
-    """Its destination port; 0 if only ``mark`` counts."""
+    """Destination port of the packet; 0 to match by ``mark`` only."""
     client_port: Port = 0
-    """Its source port."""
+    """Source port of the packet."""
     protocol: Protocol = Protocol.TCP
-    """Its protocol."""
+    """Protocol of the packet."""
     mark: Annotated[int, Meta(ge=0, le=0xFFFFFFFF)] = 0
-    """Its firewall mark; 0 without one."""
+    """Firewall mark of the packet; 0 for none."""
 
     def flow(self) -> Flow:
-        """Return the packet; ``ValueError`` if there is no such packet."""
+        """Return the packet's flow; ``ValueError`` if the arguments do not describe a valid packet."""
         client = Endpoint(str(ip_address(self.client)), self.client_port)
         virtual = Endpoint(str(ip_address(self.virtual)), self.virtual_port)
         return Flow(client, virtual, self.protocol, self.mark).checked()
 
 
-# -- changing ---------------------------------------------------------------------------------------------------------
+# -- changes ----------------------------------------------------------------------------------------------------------
 
 
 class Handed(Arguments, frozen=True):
-    """Arguments of ``POST /failover``: what to hand over to another node."""
+    """Arguments of ``POST /failover``: the instance to fail over to another node."""
 
     instance: Instance
-    """A VRRP instance, or ``bgp`` for all routes that lead here."""
+    """Name of a VRRP instance, or ``bgp`` for all routes that this node announces."""
     back: bool = False
-    """End the hand-over: this node may take the instance back by its priority."""
+    """End the planned failover, so that this node may become master again according to its priority."""
 
 
 class Ordered(Arguments, frozen=True):
-    """Arguments of ``POST /server``: an order for real servers, as ``relevo server`` gives it."""
+    """Arguments of ``POST /server``: an override for real servers, equivalent to ``relevo server``."""
 
     service: Service
-    """A virtual server by its name, its address and port, or its group; ``all`` for every one."""
+    """Name, address and port, or group of a virtual server; ``all`` selects every virtual server."""
     server: Annotated[str, Meta(min_length=1, max_length=4096, examples=["10.0.0.1:80"])]
-    """A real server of it by its address and port, or by its address; or several with commas between them."""
+    """Address of a real server, with or without the port. Separate several servers with commas."""
     mode: ServerMode
-    """What it does from now on."""
+    """The administrative state to set."""
     weight: Annotated[int, Meta(ge=0, le=65_535)] | None = None
-    """For the mode ``weight``, which needs one."""
+    """The weight to set. Required if ``mode`` is ``weight``."""
     keep: bool = False
-    """Whether the order outlasts a restart of the daemon."""
+    """Keep the override across restarts of the daemon."""
     reason: Annotated[str, Meta(max_length=schema.MAX_REASON, examples=["disk swap"])] = ""
-    """Why, for everybody who sees the server."""
+    """Reason for the override, which is displayed with the server's status."""
     rule = {
         "if": {"properties": {"mode": {"const": "weight"}}},
         "then": {"properties": {"weight": {"type": "integer"}}, "required": ["weight"]},
     }
 
     def order(self) -> schema.Server:
-        """Return the request; ``ValueError`` if a weight is to be set, and none is given."""
+        """Return the request; ``ValueError`` if the mode is ``weight`` and no weight is given."""
         if self.mode is ServerMode.WEIGHT and self.weight is None:
-            raise ValueError("which weight? mode weight needs one")
+            raise ValueError("missing argument: weight is required when mode is weight")
         return schema.Server(self.service, self.server, self.mode, self.weight or 0, self.keep, self.reason)
 
 
@@ -301,26 +303,26 @@ class Most(Arguments, frozen=True):
     """Arguments of ``GET /access``: how many prefixes to return."""
 
     limit: Annotated[int, Meta(ge=1, le=100_000)] = 100
-    """The most prefixes to return. The prefixes with the most packets are chosen."""
+    """Maximum number of prefixes to return. The prefixes with the most packets are returned."""
 
 
 class Changed(Arguments, frozen=True):
-    """Arguments of ``POST /access``: the addresses and prefixes to deny, to allow, or to take off the lists."""
+    """Arguments of ``POST /access``: the addresses and prefixes to deny, to allow, or to remove from the lists."""
 
     rule = {"anyOf": [{"required": [name]} for name in ("deny", "allow", "forget")]}
 
     deny: Prefixes = []
-    """Packets from these prefixes are dropped, and their connections end."""
+    """Prefixes to deny. Their packets are dropped, and their connections are terminated."""
     allow: Prefixes = []
-    """Clients in these prefixes are never asked for a proof, nor limited."""
+    """Prefixes to allow. Their clients are exempt from the SYN challenge and from per-source limits."""
     forget: Prefixes = []
-    """These prefixes are no longer denied or allowed."""
+    """Prefixes to remove from the deny and allow lists."""
 
     def request(self) -> schema.Access:
-        """Return the request; ``ValueError`` for what is no address or prefix, or if there is nothing."""
+        """Return the request; ``ValueError`` for an invalid address or prefix, or if none is given."""
         prefixes = [*self.deny, *self.allow, *self.forget]
         if not prefixes:
-            raise ValueError("which addresses? give deny, allow or forget")
+            raise ValueError("no addresses given: set deny, allow or forget")
         for prefix in prefixes:
             ip_network(prefix, strict=False)  # called only for its ValueError
         return schema.Access(deny=self.deny, allow=self.allow, forget=self.forget)

@@ -1,10 +1,10 @@
-"""The API's lists of virtual and real servers, in short rows and pages, and their counts. A whole snapshot has 1 kB a server.
+"""Paginated API lists of virtual and real servers, and their counts. A full snapshot would take 1 kB per server.
 
     GET /api/v1/servers?state=DOWN&limit=2    {"total": 3, "next": "TCP 192.0.2.80:80 10.0.0.7:80", "servers": [{…}, {…}]}
     GET /api/v1/servers?state=DOWN&limit=2&after=TCP+192.0.2.80%3A80+10.0.0.7%3A80
 
-As long as nothing changes, an answer must stay the same byte for byte, so that its ``ETag`` saves the transfer. So no row has an
-age, and counters come on request only. The docstrings of the fields are the text of the OpenAPI document.
+While the state is unchanged, a response must stay the same byte for byte, so that its ``ETag`` avoids the transfer. Rows
+therefore contain no ages, and counters are included only on request. The field docstrings appear in the OpenAPI document.
 """
 
 from __future__ import annotations
@@ -29,95 +29,95 @@ Row = TypeVar("Row", Service, Server)
 
 
 class Counters(msgspec.Struct, frozen=True, kw_only=True):
-    """Counters since the data plane began."""
+    """Counters since the data plane started."""
 
     active: int
-    """Connections that are open."""
+    """Number of active connections."""
     connections: int
-    """Connections so far."""
+    """Total number of connections."""
     bytes_in: int
-    """Bytes from clients."""
+    """Bytes received from clients."""
     bytes_out: int
-    """Bytes to clients."""
+    """Bytes sent to clients."""
 
 
 class ServiceRow(msgspec.Struct, frozen=True, kw_only=True):
-    """A virtual server in short."""
+    """Summary of a virtual server."""
 
     name: str
-    """Its protocol, address and port, or its firewall mark."""
+    """Protocol, address and port, or firewall mark."""
     group: str
-    """The ``virtual_server_group`` that it belongs to; empty without one."""
+    """Name of its ``virtual_server_group``; empty if it has none."""
     state: ServiceStatus
-    """Whether it serves its clients."""
+    """State of the virtual server."""
     since_at: float
-    """Since when it is up, or down."""
+    """When the virtual server last went up or down."""
     servers: int
-    """How many real servers it has."""
+    """Number of real servers."""
     servers_up: int
-    """How many of them get new connections."""
+    """Number of real servers that receive new connections."""
     counters: Counters | UnsetType = UNSET
-    """On request."""
+    """Included only if ``counters`` is requested."""
 
 
 class ServerRow(msgspec.Struct, frozen=True, kw_only=True):
-    """A real server of one virtual server in short."""
+    """Summary of a real server in one virtual server."""
 
     service: str
-    """The name of its virtual server."""
+    """Name of the virtual server."""
     name: str
-    """Its address and port."""
+    """Address and port of the real server."""
     state: ServerStatus
-    """Whether it serves clients."""
+    """State of the real server."""
     since_at: float
-    """Since when its checks succeed, or fail."""
+    """When its health check status last changed."""
     weight: int
-    """Its weight in the data plane; 0 gets no new connections."""
+    """Weight in the data plane. A server with weight 0 receives no new connections."""
     reason: str
-    """Who ordered that, and why; why it is not used; or the last result of a check that fails; else empty."""
+    """The override with its author and reason, or why the server is unused, or the result of a failing check; else empty."""
     counters: Counters | UnsetType = UNSET
-    """On request."""
+    """Included only if ``counters`` is requested."""
 
 
 class ServiceList(msgspec.Struct, frozen=True, kw_only=True):
-    """A page of virtual servers, in the order of their names."""
+    """A page of virtual servers, sorted by name."""
 
     total: int
-    """How many match, on all pages."""
+    """Number of matches on all pages."""
     next: str
-    """``after`` of the next page; empty on the last one."""
+    """The ``after`` value for the next page; empty on the last page."""
     services: list[ServiceRow]
-    """Those of this page."""
+    """The virtual servers on this page."""
 
 
 class ServerList(msgspec.Struct, frozen=True, kw_only=True):
-    """A page of real servers, in the order of their virtual servers and their names."""
+    """A page of real servers, sorted by virtual server and then by name."""
 
     total: int
-    """How many match, on all pages."""
+    """Number of matches on all pages."""
     next: str
-    """``after`` of the next page; empty on the last one."""
+    """The ``after`` value for the next page; empty on the last page."""
     servers: list[ServerRow]
-    """Those of this page."""
+    """The real servers on this page."""
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
-    """A node in a few numbers."""
+    """Summary of a node's state."""
 
     router_id: str
     """Name of the node."""
     level: Level
-    """That of the worst problem."""
+    """Level of the most severe problem."""
     problems: int
-    """How many problems there are."""
+    """Number of problems."""
     instances: dict[str, int]
-    """VRRP instances by state."""
+    """Number of VRRP instances in each state."""
     services: dict[str, int]
-    """Virtual servers by state."""
+    """Number of virtual servers in each state."""
     servers: dict[str, int]
-    """Real servers by state, once for each of their virtual servers."""
+    """Number of real servers in each state. A server is counted once for each of its virtual servers."""
     counters: Counters | UnsetType = UNSET
-    """On request."""
+    """Included only if ``counters`` is requested."""
 
 
 def services(seen: Seen, query: SomeServices) -> ServiceList:
@@ -141,7 +141,7 @@ def servers(seen: Seen, query: SomeServers) -> ServerList:
 
 
 def summary(seen: Seen, query: Counted) -> Summary:
-    """Return the counts of a node."""
+    """Return the summary of a node."""
     health = verdict(seen.snapshot)
     routers, services = seen.snapshot.director.instances, seen.snapshot.balancer.services
     return Summary(
@@ -156,7 +156,7 @@ def summary(seen: Seen, query: Counted) -> Summary:
 
 
 def _count(states: Iterable[str], always: Iterable[str]) -> dict[str, int]:
-    """Count states. Those of ``always`` are there with 0 if nothing has them, so that a client needs no case for that."""
+    """Count states. The states in ``always`` are included even with a count of 0, so clients need no special case."""
     return dict.fromkeys(always, 0) | Counter(states)
 
 
@@ -165,7 +165,7 @@ def _names_of_service(service: Service) -> Iterable[str]:
 
 
 def _named(subject: str, rows: list[Row], names: Callable[[Row], Iterable[str]]) -> list[Row]:
-    """Return the rows that are called ``subject``; if there are none, those that have it as a part of a name."""
+    """Return the rows named ``subject``; if there are none, the rows whose name contains it."""
     if not subject:
         return rows
     for match in is_same, is_part:
@@ -175,13 +175,14 @@ def _named(subject: str, rows: list[Row], names: Callable[[Row], Iterable[str]])
 
 
 def _page(rows: Sequence[Row], query: Paged) -> tuple[Sequence[Row], str]:
-    """Return the rows of a page, and the name with which the next one is asked for.
+    """Return the rows of a page, and the cursor for the next page.
 
-    A page begins after a name, even if that is gone: nothing that stays is left out, or told twice, when others come and go.
+    A page begins after a name, even if that name no longer exists. No row is skipped or repeated when others are added or
+    removed.
     """
     first = bisect_right(rows, in_order(query.after), key=lambda row: in_order(row.name)) if query.after else 0
     last = min(first + query.limit, len(rows))
-    # A firewall mark of IPv4 and the same of IPv6 have one name. The next page begins after it, so both are on this one.
+    # IPv4 and IPv6 services with the same firewall mark share a name. The next page begins after it, so include both here.
     while 0 < last < len(rows) and rows[last].name == rows[last - 1].name:
         last += 1
     return rows[first:last], rows[last - 1].name if last < len(rows) else ""
@@ -224,7 +225,7 @@ def _server_row(server: Server, query: Counted) -> ServerRow:
 
 
 def _why(real: ServerSnapshot) -> str:
-    """Return who ordered the state of a server, and why, or what a check says: without ages, which would change each answer."""
+    """Return the ``reason`` of a row. It contains no ages, which would change every response."""
     if real.order:
         by = f" by {real.ordered_by}" if real.ordered_by else ""
         reason = f": {real.order_reason}" if real.order_reason else ""

@@ -1,8 +1,9 @@
-"""The HTTP API, one row an operation: the router, the checks of requests and the OpenAPI document use the rows.
+"""The table of HTTP API operations, which drives the router, request validation and the OpenAPI document.
 
-Answers are those of the control socket, as JSON. ``GET`` takes its arguments from the query, ``POST`` from a JSON object.
+Responses are those of the control socket, as JSON. ``GET`` takes its arguments from the query, ``POST`` from a JSON object.
 
-A new operation is a row, a class of ``arguments``, and its lines of ``tests/interface.txt``. Scripts use these paths: none goes.
+A new operation needs a row here, a class in ``api_arguments``, and its lines in ``tests/interface.txt``. Scripts depend on these
+paths, so never remove one.
 """
 
 from __future__ import annotations
@@ -47,9 +48,9 @@ STATE, HISTORY, CONNECTIONS, CHANGES = "State", "History", "Connections", "Chang
 
 
 class Operation(NamedTuple):
-    """An operation: ``ask`` makes the daemon's request of its arguments, or ``look`` finds the answer in the latest state.
+    """An API operation. ``ask`` builds a daemon request from the arguments, or ``look`` reads the cached snapshot.
 
-    Events have neither: they come from what all clients share. ``POST`` changes something.
+    Event operations have neither, because they use the shared event cache. Only ``POST`` operations modify state.
     """
 
     group: str
@@ -63,7 +64,7 @@ class Operation(NamedTuple):
 
 
 def _state(seen: Seen, query: Named) -> Snapshot | bytes:
-    return _selected(seen, query.name) if query.name else seen.raw  # as the daemon sent it: megabytes that nobody reads here
+    return _selected(seen, query.name) if query.name else seen.raw  # passed through undecoded: it can be megabytes
 
 
 def _health(seen: Seen, query: Health) -> Verdict:
@@ -73,49 +74,49 @@ def _health(seen: Seen, query: Health) -> Verdict:
 def _selected(seen: Seen, name: str) -> Snapshot:
     selected = select(seen.snapshot, name)
     if selected is None:
-        raise UnknownName(f"nothing is called {name}")
+        raise UnknownName(f"no VRRP instance, virtual server or real server matches '{name}'")
     return selected
 
 
 # fmt: off
 OPERATIONS: Final = (
-    Operation(STATE, "GET", "/health", "Whether all is well, and every problem; status 503 when clients feel one.",
+    Operation(STATE, "GET", "/health", "Get the node's health and problems; status 503 if traffic is affected.",
               Health, Verdict, look=_health),
-    Operation(STATE, "GET", "/summary", "The node in a few numbers.",
+    Operation(STATE, "GET", "/summary", "Get a summary: the health level, and object counts by state.",
               Counted, Summary, look=summary),
-    Operation(STATE, "GET", "/services", "Virtual servers in short, a page at a time.",
+    Operation(STATE, "GET", "/services", "List virtual servers, with pagination.",
               SomeServices, ServiceList, look=services),
-    Operation(STATE, "GET", "/servers", "Real servers in short, a page at a time.",
+    Operation(STATE, "GET", "/servers", "List real servers, with pagination.",
               SomeServers, ServerList, look=servers),
-    Operation(STATE, "GET", "/status", "The state with all details, whole or of one thing.",
+    Operation(STATE, "GET", "/status", "Get the detailed status of the node or of one object.",
               Named, Snapshot, look=_state),
-    Operation(HISTORY, "GET", "/events", "What happened; with wait_s, the answer waits for something to happen.",
+    Operation(HISTORY, "GET", "/events", "List events; with wait_s, wait for a new event (long polling).",
               After, schema.EventList),
-    Operation(HISTORY, "GET", "/rates", "Counters of the last hour, by virtual server.",
+    Operation(HISTORY, "GET", "/rates", "Get the last hour of counter samples for each virtual server.",
               Nothing, schema.RateHistory, ask=lambda _: schema.Rates()),
-    Operation(CONNECTIONS, "GET", "/connections", "Connections of the data plane.",
+    Operation(CONNECTIONS, "GET", "/connections", "List the connections in the data plane.",
               Listed, schema.ConnectionList, ask=lambda query: schema.Connections(query.filter(), limit=query.limit)),
-    Operation(CONNECTIONS, "POST", "/connections/drop", "Drop connections.",
+    Operation(CONNECTIONS, "POST", "/connections/drop", "Drop the connections that match a filter.",
               Dropped, schema.ConnectionList, ask=lambda body: schema.Connections(body.filter(), limit=1, drop=True)),
-    Operation(CONNECTIONS, "GET", "/trace", "Which server a connection would get now, and why.",
+    Operation(CONNECTIONS, "GET", "/trace", "Show which real server a connection would go to now, and why.",
               Packet, schema.TraceReport, ask=lambda query: schema.Trace(query.flow())),
-    Operation(CONNECTIONS, "GET", "/access", "Prefixes that are denied, or always let in.",
+    Operation(CONNECTIONS, "GET", "/access", "List the denied and allowed prefixes.",
               Most, Listings, ask=lambda query: schema.Access(limit=query.limit)),
-    Operation(CONNECTIONS, "POST", "/access", "Deny addresses and prefixes, let them in always, or list them no longer.",
+    Operation(CONNECTIONS, "POST", "/access", "Add prefixes to the deny or allow list, or remove them.",
               Changed, Listings, ask=lambda body: body.request()),
-    Operation(CONNECTIONS, "GET", "/sync", "Connection synchronisation.",
+    Operation(CONNECTIONS, "GET", "/sync", "Get the status of connection sync.",
               Nothing, schema.SyncReport, ask=lambda _: schema.Sync()),
-    Operation(CHANGES, "GET", "/plan", "What a reload would do now.",
+    Operation(CHANGES, "GET", "/plan", "Show the changes that a reload would make (dry run).",
               Nothing, schema.ReloadPlan, ask=lambda _: schema.Plan()),
-    Operation(CHANGES, "POST", "/reload", "Read the configuration again.",
+    Operation(CHANGES, "POST", "/reload", "Reload the configuration.",
               Nothing, schema.Reloaded, ask=lambda _: schema.Reload()),
-    Operation(CHANGES, "POST", "/failover", "Hand an instance over.",
+    Operation(CHANGES, "POST", "/failover", "Start or end a planned failover.",
               Handed, schema.HandedOver, ask=lambda body: schema.Failover(body.instance, body.back)),
     Operation(CHANGES, "POST", "/server", "Drain a real server, take it out of service, or change its weight.",
               Ordered, schema.ServersSet, ask=lambda body: body.order()),
-    Operation(CHANGES, "POST", "/alert/test", "Send an alert that says only that alerts arrive.",
+    Operation(CHANGES, "POST", "/alert/test", "Send a test alert.",
               Nothing, schema.Done, ask=lambda _: schema.TestAlert()),
 )
 # fmt: on
-STREAM: Final = Operation(HISTORY, "GET", "/events/stream", "Events as they happen, without end.", SomeEvents, Event)
-"""Server-sent events, where the others answer with one value."""
+STREAM: Final = Operation(HISTORY, "GET", "/events/stream", "Stream events as server-sent events.", SomeEvents, Event)
+"""Not in ``OPERATIONS``, because it returns a stream instead of one JSON value."""

@@ -1,4 +1,4 @@
-"""Compresses answers with gzip for clients that accept it.
+"""Compresses responses with gzip for clients that accept it.
 
 Starlette's middleware compresses in threads, which this process may not start.
 """
@@ -13,9 +13,9 @@ from starlette.responses import Response
 
 def packed(request: Request, response: Response, min_bytes: int, level: int = 1) -> Response:
     """Compress the body of a response that has at least ``min_bytes``."""
-    response.headers["Vary"] = "Accept-Encoding"  # of a short one too: a cache must not give one client the answer of another
+    response.headers["Vary"] = "Accept-Encoding"  # also on short responses, so that caches keep the encodings apart
     if len(response.body) >= min_bytes and "gzip" in request.headers.get("accept-encoding", ""):
-        response.body = gzip.compress(response.body, level, mtime=0)  # with a time, equal answers would differ
+        response.body = gzip.compress(response.body, level, mtime=0)  # a timestamp would make equal responses differ
         response.headers["Content-Encoding"] = "gzip"
         response.headers["Content-Length"] = str(len(response.body))
     return response

@@ -1,8 +1,9 @@
-"""The web worker's access to the daemon, and its cache of the daemon's state.
+"""The web process's interface to the daemon, and its cache of the daemon's state.
 
-    browser, browser, Prometheus, script ─▶ Feed ── Status, once a second at the most ──▶ daemon
+    browsers, Prometheus, scripts ─▶ cache ── Status, at most once a second ──▶ daemon
 
-All clients share one ``Feed``, so the load on the daemon does not grow with their number. ``news`` does the same for events.
+All clients share one ``Feed``, so the load on the daemon does not grow with their number. ``event_cache`` does the same for
+events.
 """
 
 from __future__ import annotations
@@ -21,26 +22,26 @@ from relevo.web.snapshot_cache import Seen
 A = TypeVar("A")
 
 FRESH_S: Final = 1.0
-"""Age up to which a snapshot is shown: however many look, the daemon is asked once a second."""
+"""Maximum age of the cached snapshot. The daemon is queried at most once a second, regardless of the number of clients."""
 OTHERS_S: Final = 0.5
-"""Age up to which the daemon may answer with what it collected for somebody else: it pauses so long between two collections."""
+"""Maximum age of a snapshot that the daemon may reuse from another request. It equals the pause between two collections."""
 
 
 class Daemon(Protocol):
-    """The daemon, as a client of its API sees it."""
+    """The daemon's API, as used by the web process."""
 
     async def ask(self, request: Request) -> bytes:
-        """Return the answer as JSON; ``ControlError`` with the reason if it refuses, or does not answer."""
+        """Return the response as JSON; ``ControlError`` with the reason if the daemon rejects the request or does not respond."""
 
 
 async def ask(daemon: Daemon, request: _Request[A]) -> A:
-    """Return the answer to a request."""
+    """Send a request and return the decoded response."""
     answer: A = msgspec.json.decode(await daemon.ask(request), type=ANSWERS[type(request)])  # type: ignore[arg-type]
     return answer
 
 
 class Feed:
-    """The state of the daemon, at most ``FRESH_S`` old."""
+    """Caches the state of the daemon for up to ``FRESH_S``."""
 
     def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
@@ -50,8 +51,8 @@ class Feed:
         self.name = ""  # the router_id of the node; empty until the first call of ``snapshot``
 
     async def seen(self) -> Seen:
-        """Return the cached state, which is fetched again when it is too old."""
-        async with self._asking:  # clients that come meanwhile get the same answer
+        """Return the cached state, and fetch it again if it has expired."""
+        async with self._asking:  # concurrent clients share one fetch
             if time.monotonic() - self._fetched_at >= FRESH_S:
                 self._seen = Seen(await self._daemon.ask(schema.Status(age_s=OTHERS_S)))
                 self._fetched_at = time.monotonic()

@@ -1,8 +1,8 @@
-"""The routes of the dashboard. Pages are rendered here, on the server; ``relevo.js`` only polls for changed parts.
+"""The routes of the dashboard. Pages are rendered on the server; ``relevo.js`` only polls for changed sections.
 
-    GET /                                  the whole page: ``pages`` says of which parts, ``frame`` puts them together
-    GET /changes?of=/&seen=1800000000-7    the lines that have changed since that state (``live``)
-    GET /change?… POST /do                 a confirmation, and the change itself (``changing``)
+    GET /                                  the whole page: ``pages`` defines its sections, ``layout`` assembles them
+    GET /changes?of=/&seen=1800000000-7    the lines that have changed since that state (``live_updates``)
+    GET /change?… POST /do                 a confirmation, and the change itself (``actions``)
 
 Every page must work without JavaScript: it then reloads itself every ten seconds.
 """
@@ -41,13 +41,13 @@ from relevo.web.rendering import load_templates
 from relevo.web.request_body import body_of
 
 LISTED: Final = 200
-"""Connections on their page."""
+"""Maximum rows on the connections page."""
 SHORT: Final = 500
 """Bytes up to which pages and changes are not compressed."""
 GZIP_LEVEL: Final = 6
 """For changes, which come every second, and are short."""
 LOAD_AGAIN: Final = '<meta http-equiv="refresh" content="0">'
-"""A part that makes a browser load the page anew."""
+"""A fragment that makes a browser reload the page."""
 
 
 class Dashboard:
@@ -61,7 +61,7 @@ class Dashboard:
         self._frame = Frame(self._templates, feed)
         self._live = Live(self._render, self._templates.version)
         self._changing = Changing(daemon, feed, self._frame)
-        self._rates: tuple[float, dict[str, list[Sample]]] = (-RATES_S, {})  # when they were asked for, and the answer
+        self._rates: tuple[float, dict[str, list[Sample]]] = (-RATES_S, {})  # the time of the last fetch, and its result
 
     def routes(self) -> list[BaseRoute]:
         return [
@@ -79,7 +79,7 @@ class Dashboard:
     async def _state(self) -> State:
         snapshot = await self._feed.snapshot()
         at, rates = self._rates
-        if time.monotonic() - at >= RATES_S:  # the daemon has no new sample sooner, however many browsers ask
+        if time.monotonic() - at >= RATES_S:  # the daemon takes no new sample before then
             rates = (await ask(self._daemon, schema.Rates())).services
             self._rates = (time.monotonic(), rates)
         return State(snapshot, rates, await self._news.latest())
@@ -102,7 +102,7 @@ class Dashboard:
         try:
             heading, parts = await self._parts(view)
         except Missing as error:
-            return self._frame.problem(request, str(error), HTTPStatus.NOT_FOUND, "There is none (any more).")
+            return self._frame.problem(request, str(error), HTTPStatus.NOT_FOUND, "Not found. It may have been removed.")
         except ControlError as error:
             return self._frame.unreachable(request, error)
         shown = view.path + (f"?{request.url.query}" if request.url.query else "")
@@ -110,25 +110,25 @@ class Dashboard:
         return packed(request, page, SHORT)
 
     async def _changes(self, request: Request) -> Response:
-        """Say what has changed on a page since a browser asked last."""
+        """Return the changes to a page since the browser's last poll."""
         if not may(request.scope, Right.READ):
-            return failure(HTTPStatus.UNAUTHORIZED, "sign in")
+            return failure(HTTPStatus.UNAUTHORIZED, "sign-in required")
         path, query = path_and_query(request.query_params.get("of", ""))
         if path not in KINDS:
-            return failure(HTTPStatus.NOT_FOUND, "there is no such page")
+            return failure(HTTPStatus.NOT_FOUND, "page not found")
         try:
             changes = await self._live.changes(view_of(request, path, query), request.query_params.get("seen", ""))
         except Missing as error:
-            return failure(HTTPStatus.NOT_FOUND, f"there is no {error} any more")
+            return failure(HTTPStatus.NOT_FOUND, f"not found: {error}")
         except ControlError as error:
             return failure(HTTPStatus.SERVICE_UNAVAILABLE, str(error))
         body, headers = msgspec.json.encode(changes), {"Cache-Control": "no-store"}
         return packed(request, Response(body, media_type="application/json", headers=headers), SHORT, GZIP_LEVEL)
 
     async def _former_stream(self, request: Request) -> Response:
-        """Make the open pages of a former release reload: they expect server-sent events at this path."""
+        """Make the open pages of an older release reload: they expect server-sent events at this path."""
         if not may(request.scope, Right.READ):
-            return failure(HTTPStatus.UNAUTHORIZED, "sign in")
+            return failure(HTTPStatus.UNAUTHORIZED, "sign-in required")
         parts = dict.fromkeys(("node", "service", "server", "latest", "wiring"), LOAD_AGAIN)
         return Response(b"data: %s\n\n" % msgspec.json.encode(parts), media_type="text/event-stream", headers=NO_BUFFER)
 
@@ -139,7 +139,7 @@ class Dashboard:
         problem, answer = "", schema.ConnectionList()
         try:
             selection = ConnectionFilter(**query)
-            selection.test()  # ``ValueError`` for what is no address: the form is shown again with it
+            selection.test()  # raises ``ValueError`` for an invalid address, which the form then displays
             await self._feed.snapshot()  # for the name of the node
             answer = await ask(self._daemon, schema.Connections(selection, limit=LISTED))
         except (ValueError, ControlError) as error:
@@ -156,7 +156,7 @@ class Dashboard:
         token, back = form.get("token", ""), local(form.get("back", ""))
         access: Access = request.scope["access"]
         if not access.knows(token):
-            problem = word(request, "This token is not known.")
+            problem = word(request, "Invalid token.")
             return self._frame.plain(request, "Sign in", "login", HTTPStatus.FORBIDDEN, problem=problem, back=back)
         response = RedirectResponse("/" if back.startswith("/login") else back, HTTPStatus.SEE_OTHER)
         # The cookie is the token itself: no script may read it, and no request that another site causes carries it.
@@ -177,7 +177,7 @@ class Dashboard:
     async def _static(self, request: Request) -> Response:
         name = request.path_params["name"]
         if name not in self._templates.static:  # they are in memory: no name from outside ever becomes a path
-            return failure(HTTPStatus.NOT_FOUND, "there is no such file")
+            return failure(HTTPStatus.NOT_FOUND, "file not found")
         kind = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}[name.rpartition(".")[2]]
         keep = "public, max-age=31536000, immutable" if request.url.query else "no-cache"  # the query is a digest of the content
         return Response(self._templates.static[name], media_type=kind, headers={"Cache-Control": keep})

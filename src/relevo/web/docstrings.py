@@ -1,9 +1,9 @@
-"""Descriptions of fields and of the words of enumerations, from the docstrings in the source.
+"""Extracts descriptions of fields and enumeration members from the docstrings in the source.
 
-    descriptions([Event])["Event"]    {"": "Something that changed.", "number": "Counts the events of this daemon from 1.", …}
+    descriptions([Event])["Event"]    {"": <the class docstring>, "number": <the docstring below that field>, …}
 
-The OpenAPI document takes its texts from here. Python discards a docstring that stands below a field, so this module parses the
-source of the class. A field without such a docstring is described by the sentences of the class's docstring that name the field.
+The OpenAPI document uses these descriptions. Python discards a docstring below a field, so this module parses the source of the
+class. A field without a docstring is described by the sentences of the class docstring that mention it.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from typing import Any, Final
 import msgspec
 
 _SENTENCE: Final = re.compile(r"(?<=\.)\s+(?=[^a-z])")
-"""Where one sentence ends and the next begins."""
+"""Matches the boundary between two sentences."""
 
 Descriptions = dict[str, str]
-"""The texts of one class, by field or by the value of an enumeration's member. The key ``""`` has the text of the class."""
+"""The descriptions of one class, by field name or enumeration value. The key ``""`` describes the class itself."""
 _FieldDocstrings = dict[tuple[str, str], str]
-"""The docstrings below the fields of one module, by the names of class and field."""
+"""The field docstrings of one module, by class name and field name."""
 
 
 def descriptions(roots: Iterable[type]) -> dict[str, Descriptions]:
-    """Describe the ``roots``, and every structure and enumeration that occurs in their fields. The keys are names of classes."""
+    """Describe the ``roots``, and every struct and enumeration that their fields use. The keys are class names."""
     classes: set[type] = set()
     for root in roots:
         _collect_classes(msgspec.inspect.type_info(root), classes)

@@ -1,9 +1,9 @@
-"""The web worker's copy of the daemon's latest events.
+"""The web process's cache of the daemon's latest events.
 
-    browser, browser, script that waits ─▶ News ── Events(after=7, wait_s=25) ──▶ daemon
+    browsers, long-polling scripts ─▶ cache ── Events(after=7, wait_s=25) ──▶ daemon
 
 One long poll of the daemon serves all clients that wait for the next event. Each run of the daemon numbers its events from 1, so
-a number means something only together with ``started_at``, the time at which that run began.
+a number identifies an event only together with ``started_at``, the start time of that run.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from relevo.observe.event_history import EXPLAINED, Event
 from relevo.web.daemon_client import Daemon, ask
 
 WAIT_S: Final = 25.0
-"""Seconds that the daemon is asked to wait for an event."""
+"""Timeout of one long poll of the daemon, in seconds."""
 FIRST_WAIT_S: Final = 1.0
-"""Seconds that a page waits for the first answer of the daemon."""
+"""Seconds that a page waits for the daemon's first response."""
 RETRY_S: Final = 1.0
-"""Seconds after which a daemon that did not answer is asked again."""
+"""Seconds before a failed request to the daemon is retried."""
 RECENT: Final = 1000
-"""Events that are kept here. The API's lists come from the daemon, which keeps more."""
+"""Number of cached events. The API's lists come from the daemon, which keeps more."""
 _WHOLE_HISTORY: Final = schema.Events(limit=RECENT, since_at=0.0)
-"""Because it names a time, this request also gets the events that former runs of the daemon have kept."""
+"""Because it has a start time, this request also returns the stored events of previous runs of the daemon."""
 
 
 class News:
-    """The latest events. Polling begins with the first client: most nodes never have one."""
+    """Caches the latest events. Polling starts with the first client, because most nodes never have one."""
 
     def __init__(self, daemon: Daemon) -> None:
-        self.started_at = 0.0  # 0 until the daemon has answered
+        self.started_at = 0.0  # 0 until the daemon has responded
         self._daemon = daemon
         self._recent: deque[Event] = deque(maxlen=RECENT)
         self._arrival = asyncio.Event()
@@ -71,12 +71,12 @@ class News:
         return self._recent[-1].number if self._recent else 0
 
     async def _poll(self) -> None:
-        """Fetch the history, and then each new event, for ever."""
+        """Fetch the history, and then poll for new events indefinitely."""
         self._start_over(await self._ask_until_answered(_WHOLE_HISTORY))
         while True:
             request = schema.Events(after=self._last_number(), started_at=self.started_at, wait_s=WAIT_S)
             answer = await self._ask_until_answered(request)
-            if any(event.state == EXPLAINED for event in answer.events):  # the daemon has given earlier events a better reason
+            if any(event.state == EXPLAINED for event in answer.events):  # the daemon has updated the reason of earlier events
                 self._start_over(await self._ask_until_answered(_WHOLE_HISTORY))
             elif answer.started_at != self.started_at:
                 self._start_over(answer)
@@ -98,5 +98,5 @@ class News:
     def _add(self, events: list[Event]) -> None:
         if events:
             self._recent += events
-            self._arrival.set()  # wakes the clients that wait; later clients wait for a fresh ``asyncio.Event``
+            self._arrival.set()  # wakes the waiting clients; later clients wait on a new ``asyncio.Event``
             self._arrival = asyncio.Event()

@@ -1,12 +1,12 @@
-"""Events for clients of the API: lists, answers that wait for the next one, and a stream.
+"""The event endpoints of the API: lists, long polling, and a stream.
 
-    GET /api/v1/events?kind=instance              the last ones
-    GET /api/v1/events?since=3:00&until=3:30      those of a time, of former daemons too
-    GET /api/v1/events?after=7&wait_s=30          those that follow number 7; without any, the answer waits for one
+    GET /api/v1/events?kind=instance              the latest events
+    GET /api/v1/events?since=3:00&until=3:30      the events of a period, including previous runs of the daemon
+    GET /api/v1/events?after=7&wait_s=30          the events after number 7; waits if there is none yet
     GET /api/v1/events/stream                     id: 1800000000.25:8
                                                   data: {"number":8,"kind":"instance","name":"VI_1","state":"MASTER",…}
 
-Each run of the daemon numbers its events from 1. So a client sends, with its last number, the time at which that run began.
+Each run of the daemon numbers its events from 1, so a client sends the start time of that run with its last number.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from relevo.web.event_cache import News
 from relevo.web.middleware import failure
 
 NO_BUFFER: Final = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-"""Headers of a stream, which keep reverse proxies from buffering it."""
+"""Headers that prevent reverse proxies from buffering a stream."""
 STREAM_WAIT_S: Final = 15.0
-"""Seconds after which a stream without news sends a comment, so that a dead client is noticed."""
+"""Seconds after which an idle stream sends a comment, so that a dead client is detected."""
 
 
 class Events:
-    """Answers the requests for events. A client that waits does so on ``news``, and holds no request to the daemon open."""
+    """Serves event requests. A long-polling client waits on the event cache, and holds no request to the daemon open."""
 
     def __init__(self, daemon: Daemon, news: News, feed: Feed) -> None:
         self._feed = feed
@@ -59,20 +59,20 @@ class Events:
             daemon_started_at, news = await self._news.after(after, started_at, deadline - time.monotonic())
             if any(map(is_meant, news)):
                 chosen = await self._matching(query, is_meant)
-            if news:  # if none of them matches, the wait goes on after the last of them
+            if news:  # if none of them matches, continue to wait after the last one
                 after, started_at = news[-1].number, daemon_started_at
         return msgspec.json.encode(chosen)
 
     async def _filter_of(self, query: SomeEvents) -> Callable[[Event], bool]:
-        """Return the test for the events of a query. Those of a member of a group have the group's name, which counts too."""
+        """Return the event filter for a query. Events of a group member carry the group's name, so that name matches too."""
         other_names: list[str] = []
         if query.name:
-            with suppress(ControlError):  # a worker hangs, and the events may say why
+            with suppress(ControlError):  # if a worker hangs, the events may show why
                 other_names = names_in_events(await self._feed.snapshot(), query.name)
         return partial(query.concerns, other_names=other_names)
 
     async def _matching(self, query: After, is_meant: Callable[[Event], bool]) -> schema.EventList:
-        """Fetch all events of the daemon, and filter them here: in the supervisor that would hold up other work."""
+        """Fetch all events from the daemon and filter them here, because filtering would block the supervisor."""
         period = query.period()
         since_at = period.since_at if query.since else None
         until_at = period.until_at if query.until else None
@@ -82,21 +82,21 @@ class Events:
         return schema.EventList(known.started_at, chosen[-query.limit :] if query.after is None else chosen[: query.limit])
 
     def stream(self, request: Request, query: SomeEvents) -> Response:
-        """Send events as they happen (server-sent events); a browser that comes back goes on where it was."""
+        """Stream events as server-sent events. A client that reconnects resumes after its ``Last-Event-ID``."""
         began, _, number = request.headers.get("last-event-id", "").partition(":")
         try:
             after, started_at = (int(number), float(began)) if number else (None, None)
         except ValueError:
-            return failure(HTTPStatus.BAD_REQUEST, "Last-Event-ID is none of ours")
+            return failure(HTTPStatus.BAD_REQUEST, "invalid Last-Event-ID: expected the id of an event from this stream")
         return StreamingResponse(self.happening(query, after, started_at), media_type="text/event-stream", headers=NO_BUFFER)
 
     async def happening(self, query: SomeEvents, after: int | None, started_at: float | None) -> AsyncIterator[bytes]:
-        """Yield the chunks of a stream, without end: new events, or a comment if there were none for ``STREAM_WAIT_S``."""
+        """Yield stream chunks indefinitely: new events, or a comment if there were none for ``STREAM_WAIT_S``."""
         is_meant = await self._filter_of(query)
         while True:
             began, news = await self._news.after(after, started_at, STREAM_WAIT_S)
             matching = filter(is_meant, news)
-            # %r keeps every digit of the time: a rounded one would be that of another daemon.
+            # %r keeps every digit of the start time. A rounded value would look like a different run of the daemon.
             lines = [b"id: %r:%d\ndata: %s\n\n" % (began, event.number, msgspec.json.encode(event)) for event in matching]
             yield b"".join(lines) or b":\n\n"
             if news:

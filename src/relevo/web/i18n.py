@@ -1,7 +1,7 @@
-"""What the pages say in other languages. English is what the templates and the code say, and is the key of each translation.
+"""Translation of the dashboard. The English text in the templates and the code is the key of each translation.
 
-``translate`` is for words of the pages themselves, ``say`` for what is said of the state. Names, and the words of servers and
-systems, stay as they are.
+``translate`` handles fixed labels, and ``say`` handles status messages with values. Names, and text that comes from servers or
+the operating system, are not translated.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from relevo.web.spanish import SPANISH
 
 LANGUAGES: Final = ("en", "es")
 MOST_TAGS: Final = 20
-"""Languages of an ``Accept-Language`` that are read: browsers name a few, and a header has room for thousands."""
+"""Maximum number of ``Accept-Language`` tags to parse. Browsers send a few, but a header can hold thousands."""
 
 
 def translate(text: str, language: str) -> str:
-    """Return a text in another language; one that is not known stays."""
+    """Translate a text. A text without a translation is returned unchanged."""
     return SPANISH.get(text, text) if language == "es" else text
 
 
 def say(said: Sentence | Reason | str, language: str) -> str:
-    """Return what is said of the state in another language. A text is a name, or somebody else's words."""
+    """Translate a status message. A plain string is a name or external text, and is returned unchanged."""
     if isinstance(said, str):
         return said
     if isinstance(said, Reason):
@@ -34,7 +34,7 @@ def say(said: Sentence | Reason | str, language: str) -> str:
 
 
 def preferred(accepted: str) -> str:
-    """Return the language that a browser prefers, by its ``Accept-Language`` (RFC 9110 §12.5.4)."""
+    """Return the preferred language from an ``Accept-Language`` header (RFC 9110 §12.5.4)."""
     best, weight = "en", 0.0
     for part in accepted.split(",")[:MOST_TAGS]:
         tag, _, quality = part.strip().partition(";q=")
@@ -42,6 +42,6 @@ def preferred(accepted: str) -> str:
             value = float(quality or 1)
         except ValueError:
             continue
-        if tag[:2].lower() in LANGUAGES and value > weight:  # es-MX is Spanish too; of two that weigh the same the first counts
+        if tag[:2].lower() in LANGUAGES and value > weight:  # es-MX matches es; the first tag wins a tie
             best, weight = tag[:2].lower(), value
     return best

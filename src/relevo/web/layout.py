@@ -1,4 +1,4 @@
-"""Whole pages: what is around their parts, in the language of who looks at them."""
+"""Assembles whole pages from their sections, in the user's language."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from relevo.web.pages import View
 from relevo.web.rendering import Templates
 
 LANGUAGE: Final = "relevo_language"
-"""The cookie with the language that somebody chose."""
+"""The cookie that stores the selected language."""
 WORDS: Final = ("name", "service", "find", "page", "since", "until", "zone")
-"""Words of a query that pages read. Others make no other page: whoever invents some does not fill the memory (``live``)."""
+"""Query parameters that pages use. Others are ignored, so arbitrary parameters cannot fill the ``live_updates`` cache."""
 
 
 class Frame:
@@ -36,7 +36,7 @@ class Frame:
     def whole(
         self, request: Request, heading: str, parts: Mapping[str, Markup], *, live: str = "", status: int = HTTPStatus.OK
     ) -> Response:
-        """Return a page; one with an address where it is ``live`` is kept up to date."""
+        """Return a page. If ``live`` is set, the page polls that URL for updates."""
         access: Access = request.scope["access"]
         node = self._feed.name if self._feed.name and may(request.scope, Right.READ) else "Relevo"
         values = {
@@ -60,27 +60,27 @@ class Frame:
         return self.whole(request, word(request, heading), {template: part}, status=status)
 
     def problem(self, request: Request, heading: str, status: int, problem: str, back: str = "/") -> Response:
-        """Return a page that says why something is not there, or was not done."""
+        """Return an error page."""
         return self.plain(request, heading, "problem", status, problem=word(request, problem), back=back)
 
     def unreachable(self, request: Request, error: ControlError) -> Response:
-        """Return the page of a daemon that does not answer."""
-        return self.problem(request, "The node does not answer", HTTPStatus.SERVICE_UNAVAILABLE, str(error))
+        """Return the error page for an unresponsive daemon."""
+        return self.problem(request, "The node is not responding", HTTPStatus.SERVICE_UNAVAILABLE, str(error))
 
 
 def language_of(request: Request) -> str:
-    """Return the language of who sends a request: the one that was chosen, else the browser's."""
+    """Return the language for a request: the selected one, or else the browser's preference."""
     chosen = request.cookies.get(LANGUAGE, "")
     return chosen if chosen in LANGUAGES else preferred(request.headers.get("accept-language", ""))
 
 
 def word(request: Request, text: str) -> str:
-    """Return a text in the language of who sends a request."""
+    """Translate a text into the language of a request."""
     return translate(text, language_of(request))
 
 
 def view_of(request: Request, path: str, query: str) -> View:
-    """Return a page as who sends a request looks at it."""
+    """Return the view of a page for the client that sent a request."""
     return View(
         path,
         tuple((name, value) for name, value in parse_qsl(query) if name in WORDS),
@@ -90,7 +90,7 @@ def view_of(request: Request, path: str, query: str) -> View:
 
 
 def to_login(request: Request) -> Response | None:
-    """Lead who must sign in to where that is done, and then back here."""
+    """Redirect a client without read permission to the sign-in page, which then returns to this page."""
     if may(request.scope, Right.READ):
         return None
     here = request.url.path + (f"?{request.url.query}" if request.url.query else "")
@@ -98,14 +98,14 @@ def to_login(request: Request) -> Response | None:
 
 
 def local(address: str) -> str:
-    """Return an address as one of this site: a form must not lead elsewhere."""
+    """Reduce a URL to a local one, so that a form cannot redirect to another site."""
     path, query = path_and_query(address)
     path = "/" + path.lstrip("/")  # to a browser, //name is another site
     return quote(path, safe="/") + (f"?{query}" if query else "")
 
 
 def path_and_query(address: str) -> tuple[str, str]:
-    """Return these parts of an address that a client has sent; both are empty if it is no address."""
+    """Return the path and query of a URL from a client. Both are empty if the URL is invalid."""
     try:
         parts = urlsplit(address)
     except ValueError:

@@ -1,9 +1,9 @@
-"""Metrics for Prometheus, from the snapshot: our own names, and on request those of keepalived's exporters.
+"""Prometheus metrics, built from the snapshot: Relevo's own, and optionally those of the keepalived exporters.
 
-Each function adds the metrics of one part of the node; ``prometheus`` has the format. Labels of virtual and real servers are
-those of node_exporter's ``node_ipvs_*``, so that a query can join both.
+Each function adds the metrics of one component; ``prometheus`` writes the format. Virtual and real servers have the same labels
+as node_exporter's ``node_ipvs_*`` metrics, so that a query can join the two.
 
-Boards and alert rules of others use these names: no name is removed, and none gets another meaning.
+Users' dashboards and alert rules depend on these names. Never remove a metric or change its meaning.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from relevo.observe.snapshot import BalancerSnapshot, InstanceSnapshot, ServiceS
 from relevo.web.prometheus import Subjects, Text, labels, unlabelled
 
 MOST_PROBLEMS: Final = 100
-"""Subjects of one kind and level that have a series of their own: an outage has one cause, and thousands of victims."""
+"""Maximum number of ``relevo_problem`` series per kind and level. One outage can affect thousands of subjects."""
 
 
 def exposition(snapshot: Snapshot, *, keepalived: bool) -> bytes:
-    """Return the metrics in Prometheus's text format; with ``keepalived`` those of its exporters too."""
+    """Return the metrics in the Prometheus text format. ``keepalived`` adds the metrics of the keepalived exporters."""
     text = Text()
     _problems(text, verdict(snapshot))
     _node(text, snapshot)
@@ -39,43 +39,47 @@ def exposition(snapshot: Snapshot, *, keepalived: bool) -> bytes:
 
 
 def _problems(text: Text, health: Verdict) -> None:
-    """Add a series for each subject of a problem, even where ``status`` joins them in one line: alert rules select by subject."""
-    # A set has no subject twice, which Prometheus would count as a fault of its target.
+    """Add one series per problem subject, even if ``status`` groups them in one line, because alert rules select by subject."""
+    # A set prevents duplicate series, which Prometheus would report as a scrape error.
     subjects: dict[tuple[Level, Kind], set[str]] = {}
     counted: Counter[Level] = Counter()
     for problem in health.problems:
         subjects.setdefault((problem.level, problem.kind), set()).update(problem.subjects)
         counted[problem.level] += len(problem.subjects)
     levels = [(labels(level=level), counted[level]) for level in (Level.CRITICAL, Level.WARNING)]
-    text.gauge("relevo_problems", "What is not as configured; critical is what clients feel.", levels)
-    # The limit keeps the first subjects by name, not the newest: a series that vanished would resolve its alert.
+    text.gauge("relevo_problems", "Number of active problems, by level. Critical problems affect client traffic.", levels)
+    # The limit keeps the first subjects by name, not the newest, because a series that disappeared would resolve its alert.
     rows = [
         (labels(level=level, kind=kind, subject=subject), 1)
         for (level, kind), names in subjects.items()
         for subject in sorted(names)[:MOST_PROBLEMS]
     ]
-    text.gauge("relevo_problem", f"1 for each problem, up to {MOST_PROBLEMS} of each kind and level.", rows)
+    text.gauge("relevo_problem", f"1 for each active problem, limited to {MOST_PROBLEMS} series per kind and level.", rows)
 
 
 def _node(text: Text, snapshot: Snapshot) -> None:
     node = labels(version=snapshot.version, router_id=snapshot.router_id, plane=snapshot.balancer.plane)
-    text.gauge("relevo_build_info", "Version, router_id and data plane.", [(node, 1)])
-    text.gauge("relevo_start_time_seconds", "When the daemon started.", unlabelled(snapshot.started_at))
+    text.gauge("relevo_build_info", "Always 1. The labels give the version, router_id and data plane.", [(node, 1)])
+    text.gauge("relevo_start_time_seconds", "Start time of the daemon, in Unix seconds.", unlabelled(snapshot.started_at))
     text.gauge(
-        "relevo_config_last_reload_successful", "Whether the last reload was accepted.", unlabelled(not snapshot.reload_error)
+        "relevo_config_last_reload_successful",
+        "Whether the last configuration reload succeeded.",
+        unlabelled(not snapshot.reload_error),
     )
     reloaded = "relevo_config_last_reload_success_timestamp_seconds"
-    text.gauge(reloaded, "Since when the configuration is in use.", unlabelled(snapshot.reloaded_at))
+    text.gauge(reloaded, "Time when the active configuration was loaded, in Unix seconds.", unlabelled(snapshot.reloaded_at))
 
     workers = text.about((labels(role=worker.role), worker) for worker in snapshot.workers)
-    workers.gauge("relevo_worker_up", "Whether a worker answers.", lambda worker: worker.answered)
-    workers.counter("relevo_worker_restarts", "Deaths of a worker.", lambda worker: worker.restarts)
+    workers.gauge("relevo_worker_up", "Whether the worker process is responding.", lambda worker: worker.answered)
+    workers.counter(
+        "relevo_worker_restarts", "Restarts of the worker process after an unexpected exit.", lambda worker: worker.restarts
+    )
 
     queues = text.about([(labels(way="mail"), snapshot.mail), (labels(way="webhook"), snapshot.webhook)])
-    queues.gauge("relevo_alerts_waiting", "Alerts that are not delivered yet.", lambda queue: queue.waiting)
-    queues.counter("relevo_alerts_delivered", "Delivered alerts.", lambda queue: queue.delivered)
-    queues.counter("relevo_alerts_dropped", "Alerts that were given up.", lambda queue: queue.dropped)
-    text.counter("relevo_scripts_failed", "Notify scripts that failed.", unlabelled(snapshot.scripts_failed))
+    queues.gauge("relevo_alerts_waiting", "Number of alerts queued for delivery.", lambda queue: queue.waiting)
+    queues.counter("relevo_alerts_delivered", "Total number of alerts delivered.", lambda queue: queue.delivered)
+    queues.counter("relevo_alerts_dropped", "Total number of alerts discarded without delivery.", lambda queue: queue.dropped)
+    text.counter("relevo_scripts_failed", "Total number of failed notify script runs.", unlabelled(snapshot.scripts_failed))
 
 
 def _vrrp(text: Text, snapshot: Snapshot) -> None:
@@ -86,41 +90,55 @@ def _vrrp(text: Text, snapshot: Snapshot) -> None:
         states += [(of_router(state=name), NAMES[_state(router)] == name) for name in NAMES]
         refused += [(of_router(reason=reason), count) for reason, count in router.refused.items()]
         for tracker in router.trackers:
-            if tracker.value is not None:  # one that is not known has no series: 0 would say "down"
+            if tracker.value is not None:  # a tracker without a result has no series, because 0 would mean "down"
                 trackers.append((of_router(kind=tracker.kind, name=tracker.name), tracker.value))
-    text.gauge("relevo_vrrp_state", "1 for the state of an instance, 0 for the others.", states)
+    text.gauge("relevo_vrrp_state", "1 for the current state of the VRRP instance, 0 for the other states.", states)
 
-    # Two clusters may have instances of one name, but hardly of one address.
+    # Two clusters may use the same instance name, but rarely the same VIP.
     by_address = text.about(
         (labels(vrrp_instance=router.name, address=next(iter(router.addresses), "")), router) for router in routers
     )
-    by_address.gauge("relevo_vrrp_master", "Whether this node has the addresses.", lambda router: router.state == "MASTER")
-    by_address.gauge("relevo_vrrp_master_known", "Whether this node is master, or hears one.", _knows_master)
+    by_address.gauge(
+        "relevo_vrrp_master", "Whether this node is master and holds the VIPs.", lambda router: router.state == "MASTER"
+    )
+    by_address.gauge("relevo_vrrp_master_known", "Whether this node is master or has detected a master.", _knows_master)
 
     by_name = text.about((labels(vrrp_instance=router.name), router) for router in routers)
     by_name.gauge(
-        "relevo_vrrp_last_transition_timestamp_seconds", "Since when an instance has its state.", lambda router: router.since_at
+        "relevo_vrrp_last_transition_timestamp_seconds",
+        "Time of the last state change of the VRRP instance, in Unix seconds.",
+        lambda router: router.since_at,
     )
-    by_name.gauge("relevo_vrrp_priority", "Effective priority.", lambda router: router.priority)
-    by_name.gauge("relevo_vrrp_advert_interval_seconds", "Time between adverts.", lambda router: router.advert_interval_s)
+    by_name.gauge("relevo_vrrp_priority", "Effective priority of the VRRP instance.", lambda router: router.priority)
+    by_name.gauge(
+        "relevo_vrrp_advert_interval_seconds",
+        "Interval between VRRP adverts, in seconds.",
+        lambda router: router.advert_interval_s,
+    )
     by_name.gauge(
         "relevo_vrrp_advert_lateness_seconds",
-        "How late an advert of this node left at the most.",
+        "Longest delay between the scheduled and actual transmission of a VRRP advert, in seconds.",
         lambda router: router.latest_advert_s,
     )
-    by_name.counter("relevo_vrrp_adverts_sent", "Adverts sent.", lambda router: router.adverts_sent)
-    by_name.counter("relevo_vrrp_adverts_received", "Adverts received.", lambda router: router.adverts_received)
-    by_name.counter("relevo_vrrp_became_master", "Takeovers by this node.", lambda router: router.became_master)
-    by_name.counter("relevo_vrrp_released_master", "Ends of mastery of this node.", lambda router: router.released_master)
-    text.counter("relevo_vrrp_adverts_dropped", "Adverts that were refused.", refused)
-    text.gauge("relevo_tracker_value", "0 or 1 for down and up, or the number in a file.", trackers)
+    by_name.counter("relevo_vrrp_adverts_sent", "Total number of VRRP adverts sent.", lambda router: router.adverts_sent)
+    by_name.counter(
+        "relevo_vrrp_adverts_received", "Total number of VRRP adverts received.", lambda router: router.adverts_received
+    )
+    by_name.counter(
+        "relevo_vrrp_became_master", "Total number of transitions to MASTER state.", lambda router: router.became_master
+    )
+    by_name.counter(
+        "relevo_vrrp_released_master", "Total number of transitions out of MASTER state.", lambda router: router.released_master
+    )
+    text.counter("relevo_vrrp_adverts_dropped", "Total number of received VRRP adverts that were dropped, by reason.", refused)
+    text.gauge("relevo_tracker_value", "Value of the tracker: 0 (down), 1 (up), or the number in a tracked file.", trackers)
     sessions = [(labels(session=session.name), session.state == "UP") for session in snapshot.director.sessions]
-    text.gauge("relevo_bfd_up", "Whether a BFD session is up.", sessions)
+    text.gauge("relevo_bfd_up", "Whether the BFD session is up.", sessions)
 
 
 def _state(router: InstanceSnapshot) -> int:
-    """Return keepalived's number of a state."""
-    return STATES.get(router.state, 0)  # the manual's list of metrics is made from a snapshot with placeholders for texts
+    """Return keepalived's number for the instance's state."""
+    return STATES.get(router.state, 0)  # the metrics reference is generated from a snapshot with placeholder strings
 
 
 def _knows_master(router: InstanceSnapshot) -> bool:
@@ -130,64 +148,96 @@ def _knows_master(router: InstanceSnapshot) -> bool:
 def _bgp(text: Text, snapshot: Snapshot) -> None:
     if not snapshot.bgp.routes:
         return
-    text.gauge("relevo_bgp_up", "Whether the routing daemon takes our routes.", unlabelled(not snapshot.bgp.error))
+    text.gauge("relevo_bgp_up", "Whether the routing daemon accepts route updates.", unlabelled(not snapshot.bgp.error))
     neighbours = [(labels(neighbour=name), up) for name, up in snapshot.bgp.neighbours.items()]
-    text.gauge("relevo_bgp_neighbour_up", "Whether a neighbour of the routing daemon is connected.", neighbours)
+    text.gauge(
+        "relevo_bgp_neighbour_up", "Whether the routing daemon's BGP session with the neighbour is established.", neighbours
+    )
     routes = text.about((labels(prefix=route.prefix), route) for route in snapshot.bgp.routes)
-    routes.gauge("relevo_bgp_route_announced", "Whether a route is announced.", lambda route: route.announced)
-    routes.gauge("relevo_bgp_route_neighbours", "Neighbours that are told a route.", lambda route: len(route.neighbours))
+    routes.gauge("relevo_bgp_route_announced", "Whether the route is announced.", lambda route: route.announced)
+    routes.gauge(
+        "relevo_bgp_route_neighbours",
+        "Number of BGP neighbours that the route is exported to.",
+        lambda route: len(route.neighbours),
+    )
 
 
 def _balancer(text: Text, balancer: BalancerSnapshot) -> None:
-    lateness = "Of the last checks, 99 in 100 began so late at the most."
+    lateness = "99th percentile of the start delay of recent health checks, in seconds."
     text.gauge("relevo_check_lateness_seconds", lateness, unlabelled(balancer.check_lateness_s))
-    text.gauge("relevo_plane_up", "Whether the data plane takes its table.", unlabelled(not balancer.plane_error))
+    text.gauge(
+        "relevo_plane_up", "Whether the data plane accepts updates of the service table.", unlabelled(not balancer.plane_error)
+    )
     packets = [(labels(reason=reason), count) for reason, count in balancer.packets.items()]
-    text.counter("relevo_plane_packets", "Packets that were dropped or passed on, by reason.", packets)
+    text.counter(
+        "relevo_plane_packets", "Total number of packets that the data plane dropped or passed to the host, by reason.", packets
+    )
     if balancer.sync is not None and balancer.sync.in_sync is not None:
-        text.gauge("relevo_sync_in_sync", "Whether every connection of the master is here.", unlabelled(balancer.sync.in_sync))
+        text.gauge(
+            "relevo_sync_in_sync",
+            "Whether all of the master's connections are synchronised to this node.",
+            unlabelled(balancer.sync.in_sync),
+        )
 
 
 def _services(text: Text, balancer: BalancerSnapshot) -> None:
     labelled_services = [(_service_labels(service), service) for service in balancer.services]
     services = text.about(labelled_services)
-    services.gauge("relevo_service_up", "Whether a virtual server has its quorum.", lambda service: service.up)
-    services.gauge("relevo_service_weight", "Sum of the weights of its servers that are up.", lambda service: service.live_weight)
-    services.gauge("relevo_service_quorum", "Weight that it needs.", lambda service: service.quorum)
-    services.gauge("relevo_service_sorry", "Whether the sorry server answers.", lambda service: service.uses_sorry_server)
-    services.counter("relevo_service_connections", "Connections of a virtual server.", lambda service: service.connections)
+    services.gauge("relevo_service_up", "Whether the virtual server has quorum.", lambda service: service.up)
+    services.gauge(
+        "relevo_service_weight",
+        "Total weight of the virtual server's real servers that are up.",
+        lambda service: service.live_weight,
+    )
+    services.gauge(
+        "relevo_service_quorum", "Minimum total weight that the virtual server needs to be up.", lambda service: service.quorum
+    )
+    services.gauge("relevo_service_sorry", "Whether the sorry server is in use.", lambda service: service.uses_sorry_server)
+    services.counter(
+        "relevo_service_connections", "Total number of connections to the virtual server.", lambda service: service.connections
+    )
 
-    labelled_servers = [  # neither addresses nor kinds of checks have anything to escape
+    labelled_servers = [  # addresses and check types need no escaping
         (f'{of_service},remote_address="{server.address}",remote_port="{server.port}"', server)
         for of_service, service in labelled_services
         for server in service.servers
     ]
     servers = text.about(labelled_servers)
-    servers.gauge("relevo_server_up", "Whether a real server's checks succeed.", lambda server: server.up)
-    servers.gauge("relevo_server_weight", "Its weight in the data plane.", lambda server: server.weight)
-    servers.gauge("relevo_server_connections_active", "Open connections.", lambda server: server.active)
+    servers.gauge("relevo_server_up", "Whether the real server passes its health checks.", lambda server: server.up)
+    servers.gauge("relevo_server_weight", "Weight of the real server in the data plane.", lambda server: server.weight)
     servers.gauge(
-        "relevo_server_connections_inactive", "Connections that are being opened or closed.", lambda server: server.inactive
+        "relevo_server_connections_active", "Number of active connections to the real server.", lambda server: server.active
     )
-    servers.counter("relevo_server_connections", "Connections of a real server.", lambda server: server.connections)
-    servers.counter("relevo_server_incoming_bytes", "Bytes to it.", lambda server: server.bytes_in)
-    servers.counter("relevo_server_outgoing_bytes", "Bytes from it.", lambda server: server.bytes_out)
+    servers.gauge(
+        "relevo_server_connections_inactive",
+        "Number of inactive (opening or closing) connections to the real server.",
+        lambda server: server.inactive,
+    )
+    servers.counter(
+        "relevo_server_connections", "Total number of connections to the real server.", lambda server: server.connections
+    )
+    servers.counter(
+        "relevo_server_incoming_bytes", "Total bytes forwarded from clients to the real server.", lambda server: server.bytes_in
+    )
+    servers.counter(
+        "relevo_server_outgoing_bytes", "Total bytes forwarded from the real server to clients.", lambda server: server.bytes_out
+    )
 
-    checks: dict[str, bool] = {}  # a server's checks of one kind are one series, which is up if all of them are
+    checks: dict[str, bool] = {}  # a server's checks of one type share a series, which is 1 if all of them pass
     for of_server, server in labelled_servers:
         for check in server.checks:
             of_check = f'{of_server},check="{check.kind}"'
             checks[of_check] = check.up and checks.get(of_check, True)
-    text.gauge("relevo_check_up", "Whether a check succeeds.", checks.items())
+    text.gauge("relevo_check_up", "Whether all of the real server's health checks of this type pass.", checks.items())
 
 
 def _service_labels(service: ServiceSnapshot) -> str:
-    mark = f"0x{service.mark:08X}" if service.mark else ""  # nothing here has anything to escape
+    mark = f"0x{service.mark:08X}" if service.mark else ""  # these values need no escaping
     return f'local_address="{service.address}",local_port="{service.port}",proto="{service.protocol}",local_mark="{mark}"'
 
 
 def _certificates(text: Text, snapshot: Snapshot) -> None:
-    """Add each certificate once, however many servers show it. The fingerprint is that of blackbox_exporter."""
+    """Add each certificate once, even if several servers present it. The fingerprint label matches blackbox_exporter's."""
     shown = [("web", snapshot.web_certificate)] if snapshot.web_certificate is not None else []
     shown += [("checks", certificate) for certificate in snapshot.balancer.certificates]
     shown += [("server", certificate) for certificate, _, _ in of_servers(snapshot)]
@@ -196,7 +246,7 @@ def _certificates(text: Text, snapshot: Snapshot) -> None:
         (labels(use=use, name=certificate.name, fingerprint_sha256=fingerprint), certificate.ends_at)
         for (use, fingerprint), certificate in distinct.items()
     ]
-    text.gauge("relevo_certificate_expiry_timestamp_seconds", "When a certificate ends.", rows)
+    text.gauge("relevo_certificate_expiry_timestamp_seconds", "Expiry time of the certificate, in Unix seconds.", rows)
 
 
 def _keepalived(text: Text, snapshot: Snapshot) -> None:

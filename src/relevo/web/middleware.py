@@ -1,7 +1,7 @@
-"""The ASGI middleware in front of every route, and the answers that refuse a request.
+"""The ASGI middleware in front of every route, and the error responses.
 
-``Guard`` refuses requests for a foreign host name or from another site, notes the client's right for the routes to check with
-``may``, and adds headers that keep a browser from doing more than the pages need.
+``Guard`` rejects requests with an unknown host name or from another site, stores the client's permission for the routes to check
+with ``may``, and adds security headers.
 """
 
 from __future__ import annotations
@@ -19,28 +19,28 @@ from relevo.errors import ControlError, DaemonFault, NoAnswer, UnknownName
 from relevo.web.access_control import Access, Right
 
 HEADERS: Final = {
-    # Nothing inline runs, and nothing comes from elsewhere: a script in the name of a server stays a text if a template forgets
-    # to escape it. No other site can show a page in a frame, and have somebody press its buttons.
+    # Inline scripts and external resources are blocked, so a script in a server name cannot run even if a template fails to
+    # escape it. Other sites cannot embed a page in a frame (clickjacking).
     "Content-Security-Policy": (
         "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; form-action 'self'; "
         "base-uri 'none'; frame-ancestors 'none'"
     ),
     "X-Content-Type-Options": "nosniff",
-    "Referrer-Policy": "same-origin",  # a question leads back to the page that asked it
+    "Referrer-Policy": "same-origin",  # the confirmation page uses the referrer to return to the previous page
     "Cross-Origin-Resource-Policy": "same-origin",
 }
-"""The headers that every answer gets."""
+"""Headers that are added to every response."""
 
 STATUSES: Final = {
     UnknownName: HTTPStatus.NOT_FOUND,
     NoAnswer: HTTPStatus.SERVICE_UNAVAILABLE,
     DaemonFault: HTTPStatus.INTERNAL_SERVER_ERROR,
 }
-"""How the API answers a request that the daemon refused; others conflict with the state of the node."""
+"""The HTTP status for each type of daemon error. All other errors return 409 Conflict."""
 
 
 def passed_on(error: ControlError) -> Response:
-    """Return the answer that passes on why the daemon refused a request."""
+    """Convert a daemon error to an HTTP response."""
     return failure(STATUSES.get(type(error), HTTPStatus.CONFLICT), str(error))
 
 
@@ -51,7 +51,7 @@ def failure(status: HTTPStatus, reason: str) -> Response:
 
 
 class Guard:
-    """Lets requests through to ``app`` with ``scope["right"]``, what their client may do."""
+    """Enforces the access policy, and passes requests to ``app`` with the client's permission in ``scope["right"]``."""
 
     def __init__(self, app: ASGIApp, access: Access) -> None:
         self._app = app
@@ -60,7 +60,7 @@ class Guard:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve a request."""
         if scope["type"] != "http":
-            return  # there are no web sockets here
+            return  # WebSockets are not supported
 
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
@@ -80,10 +80,10 @@ class Guard:
 
 
 def who(request: HTTPConnection) -> str:
-    """Return who sends a request, for the log."""
-    return f"from {request.client.host}" if request.client is not None and request.client.host else "by the socket"
+    """Describe the sender of a request, for the log."""
+    return f"from {request.client.host}" if request.client is not None and request.client.host else "via the Unix socket"
 
 
 def may(scope: Scope, right: Right) -> bool:
-    """Whether the client of a request may do something."""
+    """Whether the client of a request has a permission."""
     return bool(scope["right"] >= right)

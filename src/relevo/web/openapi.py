@@ -1,7 +1,7 @@
-"""The OpenAPI document, from the rows of ``operations`` and the docstrings of what they take and give.
+"""The OpenAPI document, generated from ``api_routes`` and the docstrings of the argument and response types.
 
-No operation is described by hand: a new row appears by itself, and a better description is a better docstring of the type or its
-field. msgspec makes the schemas; this module adds the texts, the headers, and the failures that all operations share.
+A new operation appears automatically. To improve a description, edit the docstring of the type or field. msgspec generates the
+schemas; this module adds the descriptions, the headers, and the error responses that all operations share.
 """
 
 from __future__ import annotations
@@ -22,31 +22,31 @@ _REF: Final = "#/components/schemas/{name}"
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """Why a request was refused."""
+    """An error response."""
 
     error: str
-    """The reason, for people."""
+    """Human-readable error message."""
 
 
-_ABOUT: Final = """State and operations of one node.
+_ABOUT: Final = """Monitor and control one Relevo node.
 
-A name that ends in `_at` is a time in Unix seconds, one that ends in `_s` a duration in seconds. Later releases add fields."""
+Fields ending in `_at` are times in Unix seconds; those ending in `_s` are durations in seconds. Releases may add fields."""
 _FAILURES: Final = {
-    "400": "The arguments are not what the operation takes.",
-    "401": "A token is needed.",
-    "403": "The token is not for that, or another site sends the request.",
-    "404": "There is nothing of that name.",
-    "409": "The state of the node does not allow it, for the reason that is given.",
-    "413": "The request is too long.",
-    "421": "This node is not known by the name in the request.",
-    "500": "A mistake in the daemon: please report it.",
-    "503": "The daemon does not answer, or has too much to do.",
+    "400": "The arguments are invalid.",
+    "401": "The token is missing or invalid.",
+    "403": "The token does not permit this operation, or the request is cross-site.",
+    "404": "No object has that name.",
+    "409": "The current state of the node does not allow the operation. The response gives the reason.",
+    "413": "The request body is too large.",
+    "421": "The host name in the request is not configured with `host_name`.",
+    "500": "Internal error in the daemon. Please report it as a bug.",
+    "503": "The daemon is not responding or is overloaded.",
 }
 _EXAMPLE_EVENT: Final = Event(
     number=7, at=1_800_000_009.5, kind=EventKind.INSTANCE, name="VI_1", state="MASTER", reason="no adverts"
 )
 _EVENT_STREAM: Final = {
-    "description": "Server-sent events: `data` is an `Event` as JSON, `id` names it. There is a comment every 15 s without one.",
+    "description": "Server-sent events, each with an `id` and a JSON `Event` as `data`. An idle stream sends a comment every 15 s.",
     "content": {
         "text/event-stream": {
             "schema": {"type": "string"},
@@ -57,29 +57,29 @@ _EVENT_STREAM: Final = {
 _LAST_EVENT_ID: Final = {
     "name": "Last-Event-ID",
     "in": "header",
-    "description": "The `id` of the last event that the client has: it goes on after that. Browsers send it when they come back.",
+    "description": "The `id` of the last event received. The stream resumes after it. Browsers send it when they reconnect.",
     "schema": {"type": "string", "pattern": r"^([0-9]+(\.[0-9]+)?:[0-9]+)?$"},
 }
 _IF_NONE_MATCH: Final = {
     "name": "If-None-Match",
     "in": "header",
-    "description": "The `ETag` of an answer that the client has: if it still holds, the status is 304, and there is no body.",
+    "description": "The `ETag` of a cached response. If it is still current, the status is 304 and there is no body.",
     "schema": {"type": "string"},
 }
-_ETAG: Final = {"ETag": {"description": "Names this answer.", "schema": {"type": "string"}}}
+_ETAG: Final = {"ETag": {"description": "Identifies this version of the response.", "schema": {"type": "string"}}}
 
 
 @cache
 def document() -> dict[str, Any]:
-    """Return the document."""
+    """Return the OpenAPI document."""
     rows = (*OPERATIONS, STREAM)
     types: list[type] = [Failure, *(kind for row in rows for kind in (row.gives, row.takes))]
-    types = sorted({*types}, key=lambda kind: kind.__name__)  # the same document at each start: it has an ``ETag``
+    types = sorted({*types}, key=lambda kind: kind.__name__)  # a fixed order keeps the ``ETag`` stable across restarts
     _, components = msgspec.json.schema_components(types, ref_template=_REF)
     described = descriptions(types)
     for name, schema in components.items():
         _describe_type(schema, described[name])
-    # Clients that were generated from this document know a condition by the name that people have for it.
+    # The public name of the Condition schema is Problem, and generated clients depend on it.
     renamed = msgspec.json.encode(components).replace(b'"Condition"', b'"Problem"').replace(b'/Condition"', b'/Problem"')
     components = msgspec.json.decode(renamed)
     paths: dict[str, Any] = {}
@@ -101,16 +101,16 @@ def document() -> dict[str, Any]:
 
 
 def _describe_type(schema: dict[str, Any], described: Descriptions) -> None:
-    """Add what docstrings say of a structure, or of an enumeration."""
+    """Add the docstring descriptions to the schema of a struct or an enumeration."""
     schema["description"] = described.pop("")
     if "enum" in schema:
         schema["description"] += "".join(f"\n- `{word}`: {text}" for word, text in described.items() if text)
     for name, field in schema.get("properties", {}).items():
-        if described[name]:  # others refer to a type that says it
+        if described[name]:  # other fields refer to a type that has a description
             field["description"] = described[name]
-        if field.get("minItems") and field.get("default") == []:  # it may be left out, but not be given empty
+        if field.get("minItems") and field.get("default") == []:  # the field may be omitted, but must not be empty
             del field["default"]
-    # A structure that is sent as an array (``array_like``) has no names there.
+    # The fields of a struct that is encoded as an array (``array_like``) have no names in the schema.
     for (name, text), field in zip(described.items(), schema.get("prefixItems", ()), strict=False):
         field.update(title=name, description=text)
 
@@ -122,12 +122,12 @@ def _describe(operation: Operation, components: dict[str, Any]) -> dict[str, Any
         "summary": operation.summary,
         "operationId": _name_of(operation),
         "responses": {
-            "200": _EVENT_STREAM if operation is STREAM else {"description": "Done.", "content": _json(operation.gives)},
+            "200": _EVENT_STREAM if operation is STREAM else {"description": "Success.", "content": _json(operation.gives)},
             **{status: {"$ref": f"#/components/responses/{status}"} for status in _FAILURES},
         },
     }
     if operation.gives is Verdict:
-        entry["responses"]["503"] = {"description": "There is a problem of this level.", "content": _json(operation.gives)}
+        entry["responses"]["503"] = {"description": "A problem of at least `level` is active.", "content": _json(operation.gives)}
     if operation.method == "GET":
         fields, required = components[name]["properties"], components[name].get("required", ())
         entry["parameters"] = [
@@ -139,22 +139,22 @@ def _describe(operation: Operation, components: dict[str, Any]) -> dict[str, Any
         entry["security"] = [{"token": []}]
     if operation is STREAM:
         entry["parameters"].append(_LAST_EVENT_ID)
-    if issubclass(operation.takes, Counted):  # the lists and the summary, which stay the same while nothing happens
+    if issubclass(operation.takes, Counted):  # the lists and the summary, which change only when the state changes
         entry["parameters"].append(_IF_NONE_MATCH)
         entry["responses"]["200"]["headers"] = _ETAG
-        entry["responses"]["304"] = {"description": "The client has this answer already.", "headers": _ETAG}
+        entry["responses"]["304"] = {"description": "The cached response is still current.", "headers": _ETAG}
     return entry
 
 
 def _name_of(operation: Operation) -> str:
-    """Return the name that generated clients give an operation. Of two with one path, the one that reads has the plain name."""
+    """Return the operation ID. If two operations share a path, the ``GET`` operation has the ID without a suffix."""
     name = operation.path.strip("/").replace("/", "_")
     shares_path = any(other.path == operation.path and other is not operation for other in OPERATIONS)
     return f"{name}_change" if shares_path and operation.method != "GET" else name
 
 
 def _query(field: dict[str, Any]) -> dict[str, Any]:
-    """Return the description and the schema of a field in a query, where ``null`` is the word left out."""
+    """Return the description and schema of a query parameter. A query expresses ``null`` by omitting the parameter."""
     options = [option for option in field.get("anyOf", ()) if option.get("type") != "null"]
     schema = options[0] if len(options) == 1 else {name: value for name, value in field.items() if name != "description"}
     return {"description": field.get("description", ""), "schema": schema}

@@ -31,15 +31,15 @@ from relevo.web.i18n import translate
 from relevo.web.topology_diagram import wiring
 
 LATEST_EVENTS: Final = 12
-"""Events at the end of a page."""
+"""Number of events at the end of a page."""
 MAX_LISTED: Final = 50
-"""Problems at the beginning of the overview, and things of a kind that a search finds."""
+"""Maximum number of problems on the overview, and of search results of each type."""
 PLOTS: Final = (("New connections", "connections", False), ("Bytes in", "bytes_in", True), ("Bytes out", "bytes_out", True))
-"""On the page of a virtual server: what each is called, its counter, and whether that counts bytes."""
+"""The plots of a virtual server: the label, the counter, and whether it counts bytes."""
 
 
 class View(NamedTuple):
-    """A page as somebody looks at it. Those who look at the same share its parts."""
+    """A page as one user requests it. Users with equal views share the rendered sections."""
 
     path: str
     query: tuple[tuple[str, str], ...]
@@ -47,16 +47,16 @@ class View(NamedTuple):
     may_change: bool
 
     def word(self, name: str) -> str:
-        """Return a word of the query, empty if it is not there."""
+        """Return a query parameter, or an empty string if it is missing."""
         return dict(self.query).get(name, "")
 
 
 class Missing(Exception):
-    """What a page is about does not exist (any more)."""
+    """The object that a page shows does not exist."""
 
 
 class State(NamedTuple):
-    """What pages are made of."""
+    """The data from which pages are rendered."""
 
     snapshot: Snapshot
     rates: dict[str, list[Sample]]
@@ -123,8 +123,8 @@ def _server(view: View, state: State) -> Content:
 
 
 def _service_of(state: State, name: str) -> views.ServiceLine:
-    """Return a virtual server by its title, or by the name that logs and mails have."""
-    # The exact name first: the services of one mark for IPv4 and IPv6 answer to the same names.
+    """Return a virtual server by its title, or by the name used in logs and emails."""
+    # Exact matches come first, because IPv4 and IPv6 services with the same mark share their other names.
     for service in sorted(state.snapshot.balancer.services, key=lambda service: name not in (service.name, title(service))):
         if name == service.name or is_same(name, title(service)):
             return views.service(service, state.rates.get(title(service), []))
@@ -136,7 +136,7 @@ def _search(view: View, state: State) -> Content:
     selected = select(state.snapshot, text) if text else None
     services = selected.balancer.services if selected else ()
     whole = {title(service): service for service in state.snapshot.balancer.services}
-    # If ``select`` has left out servers of a service, the search has matched the remaining ones, and not the service.
+    # If ``select`` has omitted servers of a service, the search has matched the remaining ones, and not the service.
     narrowed = [service for service in services if service != whole[title(service)]]
     servers = [views.server(real, views.service(service, ()), now) for service in narrowed for real in service.servers]
     values = {
@@ -150,7 +150,7 @@ def _search(view: View, state: State) -> Content:
 
 
 def _events_with(text: str, state: State) -> list[Event]:
-    """Return the events that have a text somewhere, or the name of a thing in another spelling; the latest first."""
+    """Return the events that contain a text, or concern an object that has it as an alias; the latest first."""
     lower, names = text.lower(), [text, *(names_in_events(state.snapshot, text) if text else ())]
     return [
         event
@@ -174,11 +174,11 @@ def _events(view: View, state: State) -> Content:
 
 
 def _wiring(view: View, state: State) -> Content:
-    return translate("Wiring", view.language), {"wiring": wiring(state.snapshot)}
+    return translate("Topology", view.language), {"wiring": wiring(state.snapshot)}
 
 
 class Kind(NamedTuple):
-    """A kind of page: its parts, which are templates, and what fills them."""
+    """A page type: its section templates, and the function that provides their values."""
 
     parts: tuple[str, ...]
     content: Callable[[View, State], Content]

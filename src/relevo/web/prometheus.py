@@ -1,11 +1,11 @@
-"""Writes Prometheus's text format ("Exposition formats")::
+"""Writes the Prometheus text exposition format::
 
-    # HELP relevo_service_up Whether a virtual server has its quorum.
+    # HELP relevo_service_up Whether the virtual server has quorum.
     # TYPE relevo_service_up gauge
     relevo_service_up{local_address="192.0.2.80",local_port="80",proto="TCP",local_mark=""} 1
 
-No library does this here: ten thousand servers have a hundred thousand lines, so the labels of a server are formatted once, and
-that string is used for all of its metrics.
+A client library is not used, for speed: ten thousand servers produce a hundred thousand lines, so the labels of a server are
+formatted once and reused for all of its metrics.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 Subject = TypeVar("Subject")
 Series = Iterable[tuple[str, float]]
-"""The series of one metric: the labels of each as ``labels`` formats them, and its value."""
+"""The series of one metric, as pairs of formatted labels and value."""
 
 
 def labels(**values: object) -> str:
-    """Return labels as the text format has them."""
+    """Format labels for the text format."""
     return ",".join(f'{name}="{_escape(str(value))}"' for name, value in values.items())
 
 
@@ -35,21 +35,21 @@ def unlabelled(value: float) -> Series:
 
 
 class Text:
-    """The answer to one scrape. Metrics appear in the order in which they are added."""
+    """The response to one scrape. Metrics appear in the order in which they are added."""
 
     def __init__(self) -> None:
         self._lines: list[str] = []
 
     def gauge(self, name: str, description: str, series: Series) -> None:
-        """Add a value that goes up and down."""
+        """Add a gauge."""
         self._add(name, description, "gauge", series)
 
     def counter(self, name: str, description: str, series: Series) -> None:
-        """Add a value that only grows: the name gets ``_total``."""
+        """Add a counter. ``_total`` is appended to the name."""
         self._add(f"{name}_total", description, "counter", series)
 
     def about(self, subjects: Iterable[tuple[str, Subject]]) -> Subjects[Subject]:
-        """Begin metrics that have a series for each of these pairs of labels and subject."""
+        """Return a builder for metrics that have one series for each of these (labels, subject) pairs."""
         return Subjects(self, list(subjects))
 
     def encode(self) -> bytes:
@@ -62,7 +62,7 @@ class Text:
 
 
 class Subjects(Generic[Subject]):
-    """Things of one kind, such as all real servers, with their labels. ``read`` returns the value of a metric for one thing."""
+    """Objects of one type, such as all real servers, with their labels. ``read`` returns a metric's value for one object."""
 
     def __init__(self, text: Text, subjects: list[tuple[str, Subject]]) -> None:
         self._text = text

@@ -1,7 +1,7 @@
-"""Templates and static files, read once: the process that shows them can open no file.
+"""Templates and static files. They are read once at startup, because the sandboxed web process cannot open files.
 
-In a template, ``_("State")`` is a word of the page, and ``say(…)`` a sentence or reason of the state, both in the reader's
-language. Everything else is shown as it is, escaped.
+In a template, ``_("State")`` translates a label, and ``say(…)`` translates a status message or reason. All other values are
+escaped and shown unchanged.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def _iso(at: float) -> str:
 
 
 def _clock(at: float) -> str:
-    """Return a time for a reader without scripts, whose zone is not known: so it names that of the node."""
+    """Format a time for browsers without JavaScript. The user's time zone is unknown, so the node's zone is shown."""
     return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(at))
 
 
@@ -42,7 +42,7 @@ def _bytes(value: float) -> str:
 
 
 def _printable(value: Any) -> Any:
-    """Return what a template shows with its control characters spelt out: names and answers are those of others."""
+    """Escape control characters in a template value, because names and check results come from untrusted sources."""
     if not isinstance(value, str) or isinstance(value, Markup) or value.isprintable():
         return value
     return "".join(char if char.isprintable() else f"\\x{ord(char):02x}" for char in value)
@@ -55,7 +55,7 @@ def load_templates() -> Templates:
 
 
 class Templates:
-    """``static`` are the files that browsers get as they are, by name; ``version`` is another one after each change."""
+    """``static`` maps file names to their contents. ``version`` changes whenever a template or static file changes."""
 
     def __init__(self) -> None:
         folder = Path(__file__).parent
@@ -65,7 +65,7 @@ class Templates:
             loader=DictLoader(sources),
             autoescape=True,
             finalize=_printable,
-            undefined=StrictUndefined,  # a misprint is an error in the tests, and not a gap on a page
+            undefined=StrictUndefined,  # a typo fails the tests instead of leaving a gap on the page
             trim_blocks=True,
             lstrip_blocks=True,
             auto_reload=False,
@@ -77,11 +77,11 @@ class Templates:
             self._environment.get_template(name)
 
     def _address(self, name: str) -> str:
-        """Return the address of a static file; another content has another one, so that browsers may keep it for ever."""
+        """Return the URL of a static file. It contains a content hash, so browsers can cache the file indefinitely."""
         return f"/static/{name}?{sha256(self.static[name]).hexdigest()[:8]}"
 
     def part(self, name: str, view: View, values: Mapping[str, Any]) -> Markup:
-        """Return a part of a page, which is a template."""
+        """Render one template, which is a section of a page."""
         common = {
             "language": view.language,
             "may_change": view.may_change,

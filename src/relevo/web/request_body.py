@@ -1,4 +1,4 @@
-"""Bodies of requests, within limits."""
+"""Reads request bodies with size and time limits."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from typing import Final
 from starlette.requests import Request
 
 MAX_BODY: Final = 1 << 16
-"""Longest body of a request, in bytes."""
+"""Maximum size of a request body, in bytes."""
 BODY_S: Final = 10.0
-"""Seconds that a body may take."""
+"""Timeout for receiving a request body, in seconds."""
 
 
 class TooLong(Exception):
-    """A body with more than ``MAX_BODY`` bytes."""
+    """The body is larger than ``MAX_BODY`` bytes."""
 
 
 class TooSlow(Exception):
-    """A body that has not come within ``BODY_S``."""
+    """The body was not received within ``BODY_S``."""
 
 
 async def body_of(request: Request) -> bytes:
-    """Return the body of a request; ``TooLong`` or ``TooSlow`` as soon as it is."""
-    body = bytearray()  # not ``Content-Length``: a client may leave it out, and send for ever
+    """Return the body of a request. Raise ``TooLong`` or ``TooSlow`` as soon as a limit is exceeded."""
+    body = bytearray()  # ``Content-Length`` is not used, because a client can omit it and send indefinitely
     try:
         async with asyncio.timeout(BODY_S):
             async for part in request.stream():

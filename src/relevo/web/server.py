@@ -1,4 +1,4 @@
-"""The HTTP server: uvicorn on sockets that are open already, with limits for clients that dawdle."""
+"""The HTTP server: uvicorn on sockets that are already open, with timeouts for slow clients."""
 
 from __future__ import annotations
 
@@ -16,32 +16,32 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from relevo.web.middleware import Guard
 
 REQUEST_S: Final = 10.0
-"""Seconds that the head of a request may take; the first one has them from when its connection is there, by TLS too."""
+"""Timeout for receiving the request headers. For the first request, it starts when the connection (and TLS) is established."""
 KEPT_S: Final = 75
-"""Seconds that a connection without a request stays open."""
+"""Keep-alive timeout for an idle connection, in seconds."""
 MAX_CLIENTS: Final = 4096
-"""Connections to each group of sockets; from this number on, a request is told to come back later (503)."""
+"""Maximum connections per socket group. At this limit, requests receive status 503."""
 MAX_HEAD: Final = 16_384
-"""Longest head of a request in bytes."""
+"""Maximum size of the request line and headers, in bytes."""
 LEAVE_S: Final = 1
-"""Seconds that answers may take after a stop."""
+"""Seconds that responses in progress may take during shutdown."""
 
 
 class _Protocol(H11Protocol):
-    """One connection. Who opens one and asks for nothing is disconnected: uvicorn waits for ever for the first request.
+    """One connection, with a timeout for the request headers. uvicorn itself waits indefinitely for the first request.
 
-    ``cycle`` is uvicorn's: the request that is being answered, ``None`` before the first one.
+    ``cycle`` is uvicorn's attribute for the current request. It is ``None`` before the first one.
     """
 
     _patience: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: Any) -> None:
-        """Begin to wait for a request."""
+        """Start the timeout for the first request."""
         super().connection_made(transport)
         self._patience = self.loop.call_later(REQUEST_S, self.transport.abort)
 
     def data_received(self, data: bytes) -> None:
-        """Take a part of a request; a head that has begun must end in time."""
+        """Process received data. Once the headers of a request have begun, they must be complete within the timeout."""
         super().data_received(data)
         if self.cycle is not None and not self.cycle.response_complete:
             self._stop_waiting()
@@ -49,7 +49,7 @@ class _Protocol(H11Protocol):
             self._patience = self.loop.call_later(REQUEST_S, self.transport.abort)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Stop waiting."""
+        """Cancel the timeout."""
         self._stop_waiting()
         super().connection_lost(exc)
 
@@ -64,12 +64,12 @@ class _Server(Server):
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
-        """Capture none."""
+        """Install no signal handlers."""
         yield
 
 
 class Serving:
-    """Serves ``groups``: sockets with the guard that stands before them, and the certificate that they show."""
+    """Serves ``groups``, each of which has its sockets, its access control middleware and its TLS context."""
 
     def __init__(self, groups: Sequence[tuple[Sequence[socket.socket], Guard, ssl.SSLContext | None]]) -> None:
         self._servers: list[tuple[Server, list[socket.socket]]] = []
@@ -91,7 +91,7 @@ class Serving:
                 timeout_graceful_shutdown=LEAVE_S,
                 h11_max_incomplete_event_size=MAX_HEAD,
             )
-            config.load()  # sets ``ssl`` too, by names of files, of which it has none
+            config.load()  # this resets ``ssl`` from certificate file names, which are not set here
             config.ssl = context
             self._servers.append((_Server(config), list(sockets)))
 
@@ -100,7 +100,7 @@ class Serving:
         await asyncio.gather(*(server.serve(sockets) for server, sockets in self._servers))
 
     def stop(self) -> None:
-        """End, after the answers that are being sent. Streams, which have no end, are cut off after ``LEAVE_S``."""
-        logging.getLogger("uvicorn.error").disabled = True  # it calls each stream that is cut off an error
+        """Stop after the responses in progress are sent. Streams never finish, and are closed after ``LEAVE_S``."""
+        logging.getLogger("uvicorn.error").disabled = True  # uvicorn logs an error for each stream that it closes
         for server, _ in self._servers:
             server.should_exit = True

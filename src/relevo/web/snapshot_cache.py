@@ -1,4 +1,4 @@
-"""The state of the daemon at one moment, for all who look at it: as JSON, as a value, and as lists in the order of names."""
+"""One snapshot of the daemon, shared by all clients: as JSON, decoded, and as lists sorted by name."""
 
 from __future__ import annotations
 
@@ -17,37 +17,37 @@ _NUMBER: Final = re.compile("([0-9]+)")
 
 
 def in_order(name: str) -> list[str | int]:
-    """Return what names are sorted by: 10.0.0.9 comes before 10.0.0.10."""
-    # Texts and numbers take turns, and a text comes first, if need be an empty one: so none is compared with the other.
+    """Return a natural sort key, so that 10.0.0.9 comes before 10.0.0.10."""
+    # Strings and numbers alternate, starting with a (possibly empty) string, so a string is never compared with a number.
     return [int(part) if place % 2 else part for place, part in enumerate(_NUMBER.split(name))]
 
 
 class ServiceStatus(enum.StrEnum):
-    """State of a virtual server in a word."""
+    """State of a virtual server."""
 
     UP = "UP"
-    """Its servers have the quorum."""
+    """The virtual server has quorum."""
     SORRY = "SORRY"
-    """They do not, and its sorry server answers."""
+    """The virtual server has no quorum, and its sorry server receives the traffic."""
     DOWN = "DOWN"
-    """They do not, and nobody answers."""
+    """The virtual server has no quorum, and no sorry server is in use."""
 
 
 class ServerStatus(enum.StrEnum):
-    """State of a real server in a word."""
+    """State of a real server."""
 
     UP = "UP"
-    """Its checks succeed."""
+    """The server passes its health checks."""
     DOWN = "DOWN"
-    """A check fails."""
+    """A health check is failing."""
     KEPT = "KEPT"
-    """A check fails, and it serves nevertheless (``max_unavailable``)."""
+    """A health check is failing, but the server stays in service because of ``max_unavailable``."""
     DRAIN = "DRAIN"
-    """An administrator gives it no new connections."""
+    """An administrator has drained the server, so it receives no new connections."""
     MAINT = "MAINT"
-    """An administrator took it out of service."""
+    """An administrator has taken the server out of service."""
     SORRY = "SORRY"
-    """It is the sorry server."""
+    """The server is the sorry server."""
 
 
 class Service(NamedTuple):
@@ -58,12 +58,12 @@ class Service(NamedTuple):
 
     @property
     def state(self) -> ServiceStatus:
-        """Its state."""
+        """The state of the virtual server."""
         return ServiceStatus(state_of_service(self.of))
 
 
 class Server(NamedTuple):
-    """A real server in a list, which has it once for each of its virtual servers; ``name`` has both."""
+    """A real server in a list. It appears once for each of its virtual servers, and ``name`` contains both names."""
 
     name: str
     service: Service
@@ -71,19 +71,19 @@ class Server(NamedTuple):
 
     @property
     def state(self) -> ServerStatus:
-        """Its state."""
+        """The state of the real server."""
         return ServerStatus(state_of_server(self.of))
 
 
 class Seen:
-    """A state that several clients ask for. What is made of it is made once, when the first of them wants it."""
+    """A snapshot that several clients share. Derived values are computed once, on first use."""
 
     def __init__(self, raw: bytes) -> None:
         self.raw = raw
 
     @cached_property
     def snapshot(self) -> Snapshot:
-        """The state as a value."""
+        """The decoded snapshot."""
         return msgspec.json.decode(self.raw, type=Snapshot)
 
     @cached_property
@@ -94,7 +94,7 @@ class Seen:
 
     @cached_property
     def servers(self) -> list[Server]:
-        """All real servers, those of the first virtual server first."""
+        """All real servers, grouped by virtual server."""
         return [
             server
             for service in self.services

@@ -1,11 +1,11 @@
-"""The wiring of the cluster as a drawing: which machine hangs on which network, with which address.
+"""The network topology diagram: the hosts on each network, with their addresses.
 
-     192.0.2.x
+    192.0.2.x
     ━━━━━┯━━━━━━━━━━━━━━━━━┯━━━━━━━━━
-     192.0.2.1         192.0.2.2
-     lb1               192.0.2.80 (VI_1)
+    192.0.2.1         192.0.2.2
+    lb1               192.0.2.80 (VI_1)
 
-It is derived from the snapshot alone, and so shows only the machines that this node forwards to, or hears adverts of.
+It is derived from the snapshot alone, and so shows only the hosts that this node forwards to or receives adverts from.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from relevo.observe.service_names import title
 from relevo.observe.snapshot import InstanceSnapshot, Snapshot
 
 BOX, GAP, ROW = 150, 20, 130
-"""Width of a machine (as in ``wiring.html``), space between two, and height of a network with its machines."""
+"""Width of a host (as in ``wiring.html``), space between two hosts, and height of a network with its hosts."""
 MAX_LINES: Final = 4
-"""Lines below the title for which a machine has room."""
+"""Maximum lines below the title of a host."""
 MAX_MACHINES: Final = 12
-"""Machines of a network that are drawn; the last box stands for the others."""
+"""Maximum hosts drawn per network; the last box represents the remaining ones."""
 
 
 class Machine(msgspec.Struct):
@@ -37,7 +37,7 @@ class Machine(msgspec.Struct):
 
 
 class Network(msgspec.Struct):
-    """A line with machines below it."""
+    """A line with hosts below it."""
 
     name: str
     machines: list[Machine] = []
@@ -55,7 +55,7 @@ class Wiring(msgspec.Struct, frozen=True):
 
 
 def wiring(snapshot: Snapshot) -> Wiring:
-    """Draw what the snapshot knows: this node, the masters it hears, the virtual addresses and the real servers."""
+    """Lay out this node, the detected masters, the VIPs and the real servers."""
     by_name: dict[str, Network] = {}
     for machine in (*_directors(snapshot), *_real_servers(snapshot)):
         name = _network_of(machine.name)
@@ -64,7 +64,7 @@ def wiring(snapshot: Snapshot) -> Wiring:
     for row, network in enumerate(networks):
         _lay_out(network, row)
     most_machines = max((len(network.machines) for network in networks), default=1)
-    is_proxied = snapshot.balancer.plane == "proxy"  # it opens connections of its own, whatever ``lb_kind`` says
+    is_proxied = snapshot.balancer.plane == "proxy"  # the proxy opens its own connections, regardless of ``lb_kind``
     return Wiring(
         networks=networks,
         width=GAP + most_machines * (BOX + GAP),
@@ -106,7 +106,7 @@ def _virtual_addresses(router: InstanceSnapshot) -> list[str]:
 
 
 def _network_of(address: str) -> str:
-    """Name the network of an address. It is taken to be a /24 or a /64, since the daemon does not know the masks of others."""
+    """Name the network of an address. A /24 or /64 is assumed, because the netmasks of other hosts are unknown."""
     parsed = ip_address(address)
     if parsed.version == 4:
         return f"{address.rpartition('.')[0]}.x"
@@ -114,7 +114,7 @@ def _network_of(address: str) -> str:
 
 
 def _lay_out(network: Network, row: int) -> None:
-    """Give a network and its machines their coordinates, and leave out the machines and lines that have no room."""
+    """Assign coordinates to a network and its hosts, and omit the hosts and lines that do not fit."""
     left_out = len(network.machines) - MAX_MACHINES
     if left_out > 0:
         network.machines[MAX_MACHINES - 1 :] = [Machine(f"+ {left_out + 1}", [], "server")]

@@ -41,14 +41,14 @@ class RouterLine(msgspec.Struct, frozen=True):
 
 
 class DirectorLine(msgspec.Struct, frozen=True):
-    """A director of the cluster, as it says itself; ``silent_since`` is set for one that is not heard."""
+    """A node of the cluster, with the status that it reports. ``silent_since`` is set if it is unreachable."""
 
     name: str
     address: str
     state: str
     said: Reason | str = ""
     more: int = 0
-    """Problems that it has besides the one that it says."""
+    """Number of problems in addition to the reported one."""
     masters: tuple[str, ...] = ()
     rate: float = 0.0
     differs: bool = False
@@ -102,24 +102,24 @@ class Page(msgspec.Struct, frozen=True):
 
 
 def routers(snapshot: Snapshot) -> list[RouterLine]:
-    """Return every virtual router. The table has columns for what the first sentence says."""
+    """Return every VRRP instance. The first sentence is omitted, because the table has columns for it."""
     now = snapshot.taken_at
     return [RouterLine(router, list(explain.instance(router, now))[1:]) for router in snapshot.director.instances]
 
 
 def directors(snapshot: Snapshot, health: Verdict) -> list[DirectorLine]:
-    """Return the directors of the cluster, this one first; none if the file names no others."""
+    """Return the nodes of the cluster, this one first; an empty list if no peers are configured."""
     if not snapshot.balancer.directors:
         return []
     own, *others = snapshot.balancer.directors
-    # What this node says of itself is some seconds old, and stands on the same page as its present problems.
+    # This node's own report is a few seconds old, and would contradict the current problems on the same page.
     worst = health.problems[0].sentence if health.problems else UNSET
     own = replace(own, level=health.level, problems=len(health.problems), worst=str(worst or ""), why=worst)
     heard = [
         DirectorLine(
             name=director.name,
             address=director.address,
-            state=director.level.upper() or "HEARD",  # a former release does not say how it is
+            state=director.level.upper() or "REACHABLE",  # an older release does not report its health
             said=director.why or director.worst,
             more=max(0, director.problems - 1),
             masters=director.masters,
@@ -129,14 +129,14 @@ def directors(snapshot: Snapshot, health: Verdict) -> list[DirectorLine]:
         for director in (own, *others)
     ]
     silent = [
-        DirectorLine(name=director.name, address=director.address, state="SILENT", silent_since=director.since_at)
+        DirectorLine(name=director.name, address=director.address, state="UNREACHABLE", silent_since=director.since_at)
         for director in snapshot.balancer.silent_directors
     ]
     return [*heard, *silent]
 
 
 def others(snapshot: Snapshot) -> dict[str, list[str]]:
-    """Return what is known of other nodes: the masters that are heard, and the peers of synchronisation."""
+    """Return the other known nodes: the detected masters, and the connection sync peers."""
     peers: dict[str, list[str]] = {}
     for router in snapshot.director.instances:
         if router.state != "MASTER" and router.master_address:
@@ -167,12 +167,12 @@ def service(virtual: ServiceSnapshot, samples: Sequence[Sample]) -> ServiceLine:
 
 
 def worst_first(lines: list[ServiceLine]) -> list[ServiceLine]:
-    """Return virtual servers in the order in which somebody has to look at them; those that are well stay in that of the file."""
+    """Sort virtual servers by severity. Healthy ones keep the order of the configuration file."""
     return sorted(lines, key=lambda line: (line.state == "UP", line.up >= line.total))
 
 
 def server(real: ServerSnapshot, service_line: ServiceLine, now: float) -> ServerLine:
-    """Return a line about a real server: who ordered its state and why it is not used, or what its checks say."""
+    """Return the row of a real server, with its override and why it is unused, or else its check result."""
     remarks = tuple(explain.remarks(real, now))
     result = Reason(Why.EACH, remarks) if remarks else explain.worst_check(real) or ""
     return ServerLine(real, service_line, explain.state_of_server(real), result)
@@ -184,12 +184,12 @@ def servers(service_line: ServiceLine, number: int, text: str, now: float) -> Pa
     lines = [line for line in lines if text.lower() in f"{line.address} {line.state} {line.result}".lower()]
     lines.sort(key=lambda line: line.state == "UP")
     pages = max(1, math.ceil(len(lines) / PER_PAGE))
-    number = min(max(1, number), pages)  # somebody was on the last page, and there are fewer now
+    number = min(max(1, number), pages)  # the number of pages may have shrunk
     return Page(lines[(number - 1) * PER_PAGE : number * PER_PAGE], number, pages, len(lines))
 
 
 def place_of(problem: Condition) -> str:
-    """Return the address of what a problem is about, empty if it has none."""
+    """Return the URL of a problem's subject, or an empty string if it has no page."""
     match problem.kind:
         case Kind.SERVICE_DOWN | Kind.SERVICE_ON_SORRY_SERVER | Kind.SERVERS_DOWN | Kind.UNDER_ATTACK | Kind.SOURCES_LIMITED:
             return f"/service?{urlencode({'name': problem.subject})}"
@@ -204,7 +204,7 @@ def place_of(problem: Condition) -> str:
 WIDTH, HEIGHT = 360, 48
 """Of a plot, in the units of its ``viewBox`` (``macros.html``)."""
 SHORTEST_S: Final = 600.0
-"""Seconds that a plot shows at least: the first minute of a daemon is a short line at its end, and not a mountain."""
+"""Minimum time span of a plot, so that the daemon's first minute is not stretched over the full width."""
 POINTS: Final = 30
 """Of a plot in a table."""
 POINT_S, LATER_POINT_S = 20, 120
@@ -235,10 +235,10 @@ def plot(samples: Sequence[Sample], field: str) -> Plot:
 
 
 def spark(samples: Sequence[Sample]) -> Plot:
-    """Draw the rate of connections in few points, for a table with hundreds of plots.
+    """Draw the connection rate with few points, for a table with hundreds of plots.
 
-    Browsers are sent what has changed (``live``). A point is the mean of a whole step of the clock, and its place a whole number:
-    so a plot stays the same until the next step is complete.
+    Browsers receive only changes (``live_updates``). Each point is the mean of a whole time step and has integer coordinates, so
+    a plot stays the same until the next step is complete.
     """
     rates = _rates(samples, "connections")
     if not rates:
@@ -255,7 +255,7 @@ def spark(samples: Sequence[Sample]) -> Plot:
 
 
 def _rates(samples: Sequence[Sample], field: str) -> list[tuple[float, float]]:
-    """Return how fast a counter grew, with the times. One that became smaller began anew, and counts from 0."""
+    """Return the rate of a counter at each sample time. A counter that decreased was reset, and restarts from 0."""
     rates = []
     for former, later in pairwise(samples):
         count, seconds = getattr(later, field), later.at - former.at

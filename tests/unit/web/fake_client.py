@@ -1,4 +1,4 @@
-"""A client of the web application without sockets, and a daemon that it can ask."""
+"""An in-process client for the web application, and a fake daemon behind it."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from relevo.web.access_control import Access
 from relevo.web.app import Application
 
 EVIL = "<script>alert(1)</script>\x1b[31m&\"'"
-"""What a hostile configuration or server would have shown."""
+"""Text that a malicious configuration or server could inject."""
 NOW = 1_800_000_000.0
 OPEN = Access()
-"""Everybody may read, nobody may change anything."""
+"""No tokens: every client may read, and none may write."""
 
 
 def snapshot(servers: int = 2, services: int = 1) -> Snapshot:
-    """A node that is master of one instance, with hostile names and answers."""
+    """Return a node that is master of one instance, with malicious names and check results."""
     check = CheckSnapshot(kind="TCP_CHECK", target="x", up=False, state="DOWN", failures=3, last_result=EVIL, last_at=NOW)
     real = [
         ServerSnapshot(
@@ -99,7 +99,7 @@ def snapshot(servers: int = 2, services: int = 1) -> Snapshot:
 
 
 class FakeDaemon:
-    """Answers like a daemon, and remembers what it was asked."""
+    """Responds like a daemon, and records the requests."""
 
     def __init__(self, shown: Snapshot | None = None) -> None:
         self.asked: list[schema.Request] = []
@@ -107,7 +107,7 @@ class FakeDaemon:
         self.refuses: ControlError | None = None
 
     async def ask(self, request: schema.Request) -> bytes:
-        """Answer a request."""
+        """Respond to a request."""
         self.asked.append(request)
         if self.refuses is not None:
             raise self.refuses
@@ -129,7 +129,7 @@ class FakeDaemon:
 
 
 class Answer(NamedTuple):
-    """An answer of HTTP."""
+    """An HTTP response."""
 
     status: int
     headers: Mapping[str, str]
@@ -137,7 +137,7 @@ class Answer(NamedTuple):
 
 
 class Asker:
-    """Sends requests to an application; ``headers`` go with each."""
+    """Sends requests to an application. ``headers`` are added to each request."""
 
     def __init__(self, daemon: FakeDaemon, access: Access = OPEN, **headers: str) -> None:
         self._daemon = daemon
@@ -145,7 +145,7 @@ class Asker:
         self._headers = {"host": "127.0.0.1:9165"} | {name.replace("_", "-"): value for name, value in headers.items()}
 
     def __call__(self, path: str, method: str = "GET", body: bytes = b"", **headers: str) -> Answer:
-        """Return the answer to a request."""
+        """Return the response to a request."""
         sent = self._headers | {name.replace("_", "-"): value for name, value in headers.items()}
         return asyncio.run(self._ask(path, method, body, sent))
 

@@ -1,4 +1,4 @@
-"""Who may do what: the table of rights, names that lead here, and requests of other sites."""
+"""Access control: the permission table, host names, and cross-site requests."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TOKENS = {
     "both": Access(READER, WRITER),
     "socket": Access(READER, WRITER, trusted=True),
 }
-"""Each kind of socket and block, with what somebody without a token, a reader and a writer get for reading and changing."""
+"""For each token configuration: the (read, write) statuses without a token, with the read token and with the write token."""
 TABLE = {
     "none": ((200, 403), (200, 403), (200, 403)),
     "read": ((401, 401), (200, 403), (401, 401)),
@@ -38,7 +38,7 @@ TABLE = {
 
 @pytest.mark.parametrize("operation", OPERATIONS, ids=lambda operation: operation.path)
 @pytest.mark.parametrize("declared", TABLE)
-def test_every_cell_of_the_table_of_rights(declared, operation):
+def test_permission_table_applies_to_every_operation(declared, operation):
     for token, statuses in zip((NOTHING, READER, WRITER), TABLE[declared], strict=True):
         daemon = FakeDaemon()
         headers = {"authorization": f"Bearer {token}"} if token else {}
@@ -51,7 +51,7 @@ def test_every_cell_of_the_table_of_rights(declared, operation):
 
 
 @pytest.mark.parametrize("path", [*KINDS, "/metrics", "/connections", "/live?of=/", f"{BASE}/events/stream"])
-def test_without_the_token_nothing_is_shown(path):
+def test_request_without_token_gets_no_data(path):
     daemon = FakeDaemon()
     answer = Asker(daemon, Access(READER))(path)
     assert answer.status in (303, 401)
@@ -60,12 +60,12 @@ def test_without_the_token_nothing_is_shown(path):
 
 
 @pytest.mark.parametrize("shown", ["Basic eDpjaGFuZ2U=", "bearer change", "BEARER  change", "Basic eDpjaGFuZ2Ug"])
-def test_a_token_may_be_a_password(shown):
+def test_token_is_accepted_as_bearer_or_basic_password(shown):
     assert Asker(FakeDaemon(), Access(READER, WRITER))(f"{BASE}/reload", "POST", authorization=shown).status == 200
 
 
 @pytest.mark.parametrize("shown", ["Basic !", "Basic eA==", "Basic /w==", "Bearer", "Digest change", "change"])
-def test_a_mangled_token_is_none(shown):
+def test_malformed_authorization_header_is_rejected(shown):
     assert Asker(FakeDaemon(), Access(READER))(f"{BASE}/status", authorization=shown).status == 401
 
 
@@ -81,7 +81,7 @@ def test_a_mangled_token_is_none(shown):
         ("", 421),
     ],
 )
-def test_a_name_of_somebody_else_that_leads_here_is_refused(host, status):
+def test_unknown_host_name_is_rejected(host, status):
     assert Asker(FakeDaemon(), Access(host_names=("lb.example.com",)))(f"{BASE}/status", host=host).status == status
 
 
@@ -96,7 +96,7 @@ def test_a_name_of_somebody_else_that_leads_here_is_refused(host, status):
         ({"origin": "null"}, 403),
     ],
 )
-def test_another_site_cannot_use_the_cookie_of_a_browser(headers, status):
+def test_cross_site_request_with_cookie_is_rejected(headers, status):
     daemon = FakeDaemon()
     asker = Asker(daemon, Access(READER, WRITER), cookie=f"relevo_token={WRITER}")
     assert asker(f"{BASE}/reload", "POST", **headers).status == status
@@ -105,7 +105,7 @@ def test_another_site_cannot_use_the_cookie_of_a_browser(headers, status):
 
 
 @pytest.mark.parametrize(("host", "status"), [("127.0.0.1:9165", 403), ("upstream", 421)])
-def test_behind_a_proxy_that_hides_the_name_a_browser_is_told_what_to_do(host, status):
+def test_proxy_that_rewrites_host_gets_a_configuration_hint(host, status):
     asker = Asker(FakeDaemon(), Access(READER, WRITER, ("lb.example.com",)), origin="https://lb.example.com", accept="text/html")
     answer = asker("/login", "POST", f"token={WRITER}".encode(), host=host)
     assert (answer.status, answer.headers["content-type"]) == (status, "text/plain; charset=utf-8")
@@ -114,15 +114,15 @@ def test_behind_a_proxy_that_hides_the_name_a_browser_is_told_what_to_do(host, s
     assert asker("/login", "POST", f"token={WRITER}".encode(), host="lb.example.com").status == 303
 
 
-def test_who_signs_in_gets_a_cookie_that_no_script_reads():
+def test_sign_in_sets_an_httponly_cookie():
     asker = Asker(FakeDaemon(), Access(READER, WRITER))
     assert asker("/login", "POST", b"token=wrong").status == 403
     answer = asker("/login", "POST", b"token=change&back=%2Fservice%3Fname%3Dx")
-    assert answer.headers["location"] == "/service?name=x", "where somebody wanted to go"
+    assert answer.headers["location"] == "/service?name=x", "the originally requested page"
     assert answer.status == 303
     assert answer.headers["set-cookie"] == "relevo_token=change; HttpOnly; Path=/; SameSite=strict"
 
 
 @pytest.mark.parametrize("others", ['prefs={"a":1}; ', "a[]=1; ", "name=José; ", "consent=a b c; "])
-def test_cookies_of_other_programs_of_this_host_do_not_matter(others):
+def test_cookies_of_other_applications_are_ignored(others):
     assert shown_token({"cookie": f"{others}relevo_token={WRITER}"}) == WRITER

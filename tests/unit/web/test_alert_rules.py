@@ -1,4 +1,4 @@
-"""The alert rules for Prometheus: each problem of a node raises one alert, of its level, and what is well raises none."""
+"""Prometheus alert rules: each problem raises one alert of its level, and a healthy node raises none."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from tests.unit.observe.test_health import PROBLEMS, WELL, node, server, service
 RULES = Path(__file__).parents[3] / "packaging" / "monitoring" / "alerts.yml"
 ASKED = set(re.findall(r"\brelevo_\w+", RULES.read_text()))
 MINUTES = 30
-"""For which a node is well, and then as a case has it: longer than any rule waits."""
+"""Duration of the healthy phase and of the test phase. It exceeds the ``for`` of every rule."""
 HEALTHY = node(service(server(1), server(2)))
 
 
 def series(snapshot: Snapshot) -> dict[str, float]:
-    """Return what Prometheus has of a node, as far as a rule asks for it."""
+    """Return the node's series that the rules use."""
     families = text_string_to_metric_families(exposition(snapshot, keepalived=False).decode())
     samples = {
         f"{sample.name}{{{labels(job='relevo', instance='lb1', **sample.labels)}}}": sample.value
@@ -38,7 +38,7 @@ def series(snapshot: Snapshot) -> dict[str, float]:
 
 
 def firing(snapshot: Snapshot, folder: Path, expected: dict[str, int]) -> None:
-    """Let promtool compare the alerts of each severity that fire when a healthy node has become this one."""
+    """Check with promtool how many alerts of each severity fire after a healthy node changes to this snapshot."""
     before, after = series(HEALTHY), series(snapshot)
     values = {
         name: " ".join(f"{state[name]:g}x{MINUTES}" if name in state else f"stale _x{MINUTES - 1}" for state in (before, after))
@@ -61,7 +61,7 @@ def firing(snapshot: Snapshot, folder: Path, expected: dict[str, int]) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_every_kind_of_problem_is_tried() -> None:
+def test_every_problem_kind_has_a_test_case() -> None:
     assert {kind for _, (_, kind, _) in PROBLEMS.values()} == set(Kind), "a new kind needs an example among the problems"
 
 
@@ -73,11 +73,11 @@ def test_a_problem_raises_one_alert_of_its_level(what: str, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("what", WELL)
-def test_what_is_well_raises_none(what: str, tmp_path: Path) -> None:
+def test_healthy_node_raises_no_alert(what: str, tmp_path: Path) -> None:
     firing(WELL[what], tmp_path, {})
 
 
-def test_every_rule_is_shown_with_its_outage_and_without() -> None:
+def test_every_rule_has_a_firing_and_a_quiet_promtool_test() -> None:
     rules = set(re.findall(r"- alert: (\w+)", RULES.read_text()))
     shown = RULES.with_name("alerts.test.yml").read_text()
     assert set(re.findall(r"alertname: (\w+)\n +exp_alerts:\n", shown)) == rules

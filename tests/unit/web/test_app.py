@@ -1,4 +1,4 @@
-"""Answers to requests, hostile ones too; and pages with hostile names."""
+"""API responses to valid and invalid requests, and pages with malicious names."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ from tests.unit.web.fake_client import EVIL, NOW, Asker, FakeDaemon, snapshot
 ALL = Access(trusted=True)
 
 
-def test_a_request_reaches_the_daemon_with_who_sent_it():
+def test_request_reaches_the_daemon_with_the_client_address():
     daemon = FakeDaemon()
     body = b'{"service": "all", "server": "10.0.0.2", "mode": "weight", "weight": 3, "keep": true, "reason": "slow"}'
     assert Asker(daemon, ALL)(f"{BASE}/server", "POST", body).status == 200
     assert daemon.asked == [schema.Server("all", "10.0.0.2", ServerMode.WEIGHT, 3, True, "slow", by="from 10.1.1.1")]
 
 
-def test_health_says_in_its_status_what_clients_feel():
+def test_health_returns_503_for_critical_problems():
     for shown, status, level in (
         (node(service(server(1))), 200, "ok"),
         (node(service(server(1), server(2, **DOWN))), 200, "warning"),
@@ -48,13 +48,13 @@ def test_health_says_in_its_status_what_clients_feel():
         assert msgspec.json.decode(answer.body, type=Verdict).level == level
 
 
-def test_who_wants_to_hear_of_warnings_in_the_status_says_so():
+def test_health_level_warning_returns_503_for_warnings():
     asker = Asker(FakeDaemon(node(service(server(1), server(2, **DOWN)))))
     assert [asker(f"{BASE}/health?level={level}").status for level in ("critical", "warning")] == [200, 503]
     assert Asker(FakeDaemon(node(service(server(1)))))(f"{BASE}/health?level=warning").status == 200
 
 
-def test_a_long_answer_is_compressed_for_who_can_read_that():
+def test_large_response_is_compressed_if_the_client_accepts_gzip():
     daemon = FakeDaemon(snapshot(servers=100))
     plain = Asker(daemon)(f"{BASE}/status")
     packed = Asker(daemon, **{"accept-encoding": "gzip, br"})(f"{BASE}/status")
@@ -64,7 +64,7 @@ def test_a_long_answer_is_compressed_for_who_can_read_that():
 
 
 @pytest.mark.parametrize("path", ["/summary", "/services", "/servers?limit=10", "/openapi.json"])
-def test_who_has_an_answer_already_gets_no_body(path):
+def test_matching_etag_returns_304(path):
     daemon = FakeDaemon(snapshot(servers=100, services=2))
     first = Asker(daemon)(BASE + path)
     balancer = msgspec.structs.replace(daemon.shown.balancer, check_lateness_s=0.25)
@@ -75,18 +75,18 @@ def test_who_has_an_answer_already_gets_no_body(path):
     assert Asker(daemon)(BASE + path, if_none_match='"other"').body == first.body
 
 
-def test_what_changes_all_the_time_has_no_tag():
+def test_volatile_responses_have_no_etag():
     for path in ("/status", "/health", "/events"):
         answer = Asker(FakeDaemon())(BASE + path)
         assert ("etag" in answer.headers, answer.headers["cache-control"]) == (False, "no-store")
 
 
-def test_a_server_that_fails_changes_the_tag():
+def test_server_failure_changes_the_etag():
     tags = {Asker(FakeDaemon(node(service(server(1, **state)))))(f"{BASE}/servers").headers["etag"] for state in ({}, DOWN)}
     assert len(tags) == 2
 
 
-def test_one_thing_can_be_asked_for():
+def test_status_filters_by_name():
     asker = Asker(FakeDaemon(node(service(server(1)), service(server(2), address="192.0.2.81"))))
     selected = msgspec.json.decode(asker(f"{BASE}/status?name=192.0.2.81:80").body, type=Snapshot)
     assert [service.address for service in selected.balancer.services] == ["192.0.2.81"]
@@ -94,58 +94,58 @@ def test_one_thing_can_be_asked_for():
 
 
 @pytest.mark.parametrize(
-    ("path", "method", "body", "status", "says"),
+    ("path", "method", "body", "status", "message"),
     [
-        ("/nothing", "GET", b"", 404, "there is nothing"),
-        ("/reload", "GET", b"", 405, "does not take GET"),
+        ("/nothing", "GET", b"", 404, "path not found"),
+        ("/reload", "GET", b"", 405, "method GET is not allowed"),
         ("/events?limit=0", "GET", b"", 400, "limit"),
         ("/events?limit=x", "GET", b"", 400, "limit"),
         ("/events?other=1", "GET", b"", 400, "other"),
         ("/connections?client=10.0.0.999", "GET", b"", 400, "10.0.0.999"),
         ("/connections/drop", "POST", b"{}", 400, "every connection"),
         ("/trace?client=10.0.0.1&virtual=::1&virtual_port=80", "GET", b"", 400, "same IP version"),
-        ("/events?limit=1&limit=2", "GET", b"", 400, "limit: an argument is given once"),
-        ("/events?kind=nonsense", "GET", b"", 400, "kind: Invalid enum value 'nonsense'; there is bfd, daemon,"),
+        ("/events?limit=1&limit=2", "GET", b"", 400, "limit: an argument must not be repeated"),
+        ("/events?kind=nonsense", "GET", b"", 400, "kind: Invalid enum value 'nonsense'; valid values: bfd, daemon,"),
         ("/events?started_at=nan", "GET", b"", 400, "started_at"),
         ("/events/stream?name=a&name=b", "GET", b"", 400, "name"),
-        ("/events/stream?after=1", "GET", b"", 400, "there is name, kind"),
-        ("/health?level=ok", "GET", b"", 400, "there is critical, warning"),
-        ("/summary?name=x", "GET", b"", 400, "there is counters"),
+        ("/events/stream?after=1", "GET", b"", 400, "valid arguments: name, kind"),
+        ("/health?level=ok", "GET", b"", 400, "valid values: critical, warning"),
+        ("/summary?name=x", "GET", b"", 400, "valid arguments: counters"),
         ("/servers?limit=0", "GET", b"", 400, "limit"),
         ("/servers?limit=" + "9" * 5000, "GET", b"", 400, "limit"),
-        ("/servers?page=2", "GET", b"", 400, "there is counters, after, limit,"),
+        ("/servers?page=2", "GET", b"", 400, "valid arguments: counters, after, limit,"),
         ("/servers?after=" + "9" * 257, "GET", b"", 400, "after"),
-        ("/servers?state=down", "GET", b"", 400, "there is DOWN, DRAIN,"),
+        ("/servers?state=down", "GET", b"", 400, "valid values: DOWN, DRAIN,"),
         ("/servers?counters=perhaps", "GET", b"", 400, "counters"),
         ("/status?name=" + "x" * 257, "GET", b"", 400, "name"),
         ("/server", "POST", b"", 400, "truncated"),
         ("/server", "POST", b"[" * 50_000, 400, ""),
         ("/server", "POST", b"{}", 400, "service"),
         ("/server", "POST", b'{"service": "a", "server": "b", "mode": "explode"}', 400, "explode"),
-        ("/server", "POST", b'{"service": "a", "server": "b", "mode": "weight"}', 400, "which weight"),
-        ("/server", "POST", b" " * (MAX_BODY + 1), 413, "at most"),
+        ("/server", "POST", b'{"service": "a", "server": "b", "mode": "weight"}', 400, "weight is required"),
+        ("/server", "POST", b" " * (MAX_BODY + 1), 413, "exceeds the limit"),
     ],
 )
-def test_a_wrong_request_is_told_what_is_wrong(path, method, body, status, says):
+def test_invalid_request_returns_a_specific_error(path, method, body, status, message):
     daemon = FakeDaemon()
     answer = Asker(daemon, ALL)(BASE + path, method, body)
     assert (answer.status, daemon.asked) == (status, [])
-    assert says in msgspec.json.decode(answer.body)["error"]
+    assert message in msgspec.json.decode(answer.body)["error"]
 
 
 @pytest.mark.parametrize(("kind", "status"), [(ControlError, 409), (UnknownName, 404), (NoAnswer, 503), (DaemonFault, 500)])
-def test_what_the_daemon_refuses_is_passed_on(kind, status):
+def test_daemon_errors_map_to_http_statuses(kind, status):
     daemon = FakeDaemon()
-    daemon.refuses = kind("so it is")
+    daemon.refuses = kind("test error")
     answer = Asker(daemon, ALL)(f"{BASE}/failover", "POST", b'{"instance": "VI_1"}')
-    assert (answer.status, msgspec.json.decode(answer.body)) == (status, {"error": "so it is"})
+    assert (answer.status, msgspec.json.decode(answer.body)) == (status, {"error": "test error"})
     assert Asker(daemon, ALL)("/metrics").status == 503
     assert Asker(daemon, ALL)("/").status == 503
 
 
 @pytest.mark.parametrize("path", [*KINDS, "/connections"])
 @pytest.mark.parametrize("language", ["en", "es"])
-def test_hostile_names_are_only_text_on_every_page(path, language):
+def test_malicious_names_are_escaped_on_every_page(path, language):
     name = {"/service": "?name=TCP+192.0.2.0:80", "/server": "?service=TCP+192.0.2.0:80&name=10.0.0.0:80"}.get(path, "")
     answer = Asker(FakeDaemon(), ALL)(path + name, accept_language=language)
     assert answer.status == 200
@@ -158,13 +158,13 @@ def test_hostile_names_are_only_text_on_every_page(path, language):
 @pytest.mark.parametrize(
     "path", ["/service?name=gone", "/server?service=gone&name=x", "/server?service=TCP+192.0.2.0:80&name=gone"]
 )
-def test_a_page_about_something_that_is_gone_says_so(path):
+def test_page_of_a_missing_object_returns_404(path):
     answer = Asker(FakeDaemon(), ALL)(path)
     assert answer.status == 404
-    assert "There is none" in answer.body
+    assert "Not found." in answer.body
 
 
-def test_metrics_are_what_prometheus_reads():
+def test_metrics_parse_as_prometheus_text():
     text = Asker(FakeDaemon(), ALL)("/metrics").body
     samples = {sample.name: sample for family in text_string_to_metric_families(text) for sample in family.samples}
     assert samples["relevo_vrrp_adverts_dropped_total"].labels == {"vrrp_instance": EVIL, "reason": "ttl"}
@@ -173,7 +173,7 @@ def test_metrics_are_what_prometheus_reads():
     assert samples["keepalived_vrrp_state"].labels["ip_address"] == "192.0.2.0"
 
 
-def test_a_scrape_is_content_with_what_the_daemon_has_just_collected_for_somebody_else():
+def test_scrape_accepts_a_recently_collected_snapshot():
     daemon = FakeDaemon()
     assert Asker(daemon, ALL)("/metrics").status == 200
     assert daemon.asked == [schema.Status(age_s=OTHERS_S)]
@@ -189,7 +189,7 @@ def test_a_service_with_many_servers_has_pages_and_a_search():
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
-def test_static_files_may_be_kept(method):
+def test_static_files_are_cacheable(method):
     page = Asker(FakeDaemon(), ALL)("/").body
     address = page.partition('rel="stylesheet" href="')[2].partition('"')[0]
     answer = Asker(FakeDaemon(), ALL)(address, method)
@@ -197,8 +197,8 @@ def test_static_files_may_be_kept(method):
     assert Asker(FakeDaemon(), ALL)("/static/../app.py").status == 404
 
 
-def test_a_browser_that_comes_back_names_the_same_daemon():
-    """To the last digit of when it began: else it gets all events once more."""
+def test_stream_event_id_keeps_every_digit_of_the_start_time():
+    """With a rounded start time, a client that reconnects would receive all events again."""
     began = NOW + 0.1234567
 
     class News:
@@ -211,7 +211,7 @@ def test_a_browser_that_comes_back_names_the_same_daemon():
 
 
 class Counting(FakeDaemon):
-    """A daemon that has counters of the first of its virtual servers."""
+    """A daemon that has counters for its first virtual server only."""
 
     async def ask(self, request: schema.Request) -> bytes:
         if isinstance(request, schema.Rates):
@@ -223,11 +223,11 @@ class Counting(FakeDaemon):
 def test_pages_show_the_rates_of_those_virtual_servers_that_have_counters():
     asker = Asker(Counting(snapshot(services=2)), ALL)
     before_wide = re.findall(r'<td class="number wide">(\d+)</td>\s*<td class="wide">', asker("/").body)
-    assert before_wide == ["1", "5", "1"], "quorum, rate, and of the second one the quorum alone"
-    assert "New connections: 5/s, at most 5/s" in asker("/service?name=TCP+192.0.2.0:80").body
+    assert before_wide == ["1", "5", "1"], "quorum and rate of the first service, only quorum of the second"
+    assert "New connections: 5/s, peak 5/s" in asker("/service?name=TCP+192.0.2.0:80").body
 
 
-def test_a_server_with_an_ipv6_address_is_named_as_it_can_be_given_back():
+def test_ipv6_server_is_displayed_with_brackets():
     shown = snapshot()
     (virtual,) = shown.balancer.services
     servers = (msgspec.structs.replace(virtual.servers[1], address="2001:db8::2"),)
@@ -241,22 +241,22 @@ class Remembering(FakeDaemon):
 
     async def ask(self, request: schema.Request) -> bytes:
         if isinstance(request, schema.Events) and not request.wait_s:
-            event = {"name": "[192.0.2.0]:tcp:80", "server": "[10.0.0.10]:tcp:80", "state": "DOWN", "reason": "it is silent"}
+            event = {"name": "[192.0.2.0]:tcp:80", "server": "[10.0.0.10]:tcp:80", "state": "DOWN", "reason": "no response"}
             events = schema.EventList(NOW, [Event(number=1, at=NOW, kind=EventKind.SERVER, **event)])
             return msgspec.json.encode(events)
         return await super().ask(request)
 
 
-def test_the_page_of_a_server_has_no_events_of_one_whose_address_is_longer():
+def test_server_page_omits_events_of_a_server_with_a_longer_address():
     asker = Asker(Remembering(snapshot(servers=11)), ALL)
     pages = [asker(f"/server?service=TCP+192.0.2.0:80&name=10.0.0.{number}:80").body for number in (1, 10)]
-    assert ["it is silent" in page for page in pages] == [False, True]
+    assert ["no response" in page for page in pages] == [False, True]
 
 
-def test_lists_of_prefixes_are_changed_whole_or_not_at_all():
+def test_access_list_change_is_all_or_nothing():
     daemon = FakeDaemon()
     asker = Asker(daemon, ALL)
-    for body, why in ((b"{}", "which addresses?"), (b'{"deny": ["192.0.2.0/24", "office"]}', "'office'")):
+    for body, why in ((b"{}", "no addresses given"), (b'{"deny": ["192.0.2.0/24", "office"]}', "'office'")):
         refused = asker(f"{BASE}/access", "POST", body)
         assert (refused.status, why in refused.body) == (400, True)
     assert daemon.asked == []

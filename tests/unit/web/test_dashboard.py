@@ -1,4 +1,4 @@
-"""What the dashboard's script, links and buttons ask for, besides pages."""
+"""The dashboard's endpoints other than pages: polling, sign-in, language and forms."""
 
 from __future__ import annotations
 
@@ -16,23 +16,23 @@ from tests.unit.web.fake_client import Asker, FakeDaemon, snapshot
 LOCKED = Access("read-token-read-token", "write-token-write-token")
 
 
-def test_a_browser_that_has_seen_nothing_gets_every_part_of_its_page() -> None:
+def test_first_poll_returns_every_section() -> None:
     answer = Asker(FakeDaemon())("/changes?of=/")
     assert (answer.status, answer.headers["cache-control"], bool(json.loads(answer.body)["parts"])) == (200, "no-store", True)
 
 
 @pytest.mark.parametrize("path", ["/changes?of=/nonesuch", "/changes?of=/service%3Fname%3Dnonesuch", "/static/nonesuch.css"])
-def test_what_is_not_there(path: str) -> None:
+def test_unknown_page_or_file_returns_404(path: str) -> None:
     assert Asker(FakeDaemon())(path).status == 404
 
 
-def test_the_script_learns_that_the_daemon_is_silent() -> None:
+def test_poll_returns_503_if_the_daemon_does_not_respond() -> None:
     daemon = FakeDaemon()
     daemon.refuses = ControlError("no answer")
     assert Asker(daemon)("/changes?of=/").status == 503
 
 
-def test_who_has_not_signed_in_learns_not_even_the_name_of_the_node() -> None:
+def test_node_name_is_hidden_before_sign_in() -> None:
     daemon = FakeDaemon()
     stranger = Asker(daemon, LOCKED)
     assert (stranger("/changes?of=/").status, stranger("/live").status) == (401, 401)
@@ -40,20 +40,20 @@ def test_who_has_not_signed_in_learns_not_even_the_name_of_the_node() -> None:
     assert (form.status, 'value="/events"' in form.body, daemon.shown.router_id in form.body) == (200, True, False)
 
 
-def test_signing_out_ends_the_cookie() -> None:
+def test_sign_out_deletes_the_cookie() -> None:
     answer = Asker(FakeDaemon())("/logout", "POST", origin="http://127.0.0.1:9165")
     assert (answer.status, "Max-Age=0" in answer.headers["set-cookie"]) == (303, True)
 
 
 @pytest.mark.parametrize(("code", "remembered"), [("es", True), ("xx", False)])
-def test_a_language_is_remembered_and_leads_back_to_the_page(code: str, remembered: bool) -> None:
+def test_language_choice_sets_a_cookie_and_redirects_back(code: str, remembered: bool) -> None:
     answer = Asker(FakeDaemon())(f"/language/{code}", referer="http://127.0.0.1:9165/events")
     assert (answer.status, answer.headers["location"]) == (303, "/events")
     assert (f"={code}; HttpOnly" in answer.headers.get("set-cookie", "")) is remembered
 
 
 @pytest.mark.parametrize(
-    ("form", "asked"),
+    ("form", "expected"),
     [
         ({"do": ["failover"], "instance": ["V"]}, schema.Failover("V")),
         ({"do": ["back"], "instance": ["V"]}, schema.Failover("V", back=True)),
@@ -61,17 +61,17 @@ def test_a_language_is_remembered_and_leads_back_to_the_page(code: str, remember
         ({"do": ["failover"]}, None),
     ],
 )
-def test_what_a_button_orders(form: dict[str, list[str]], asked: object) -> None:
+def test_form_maps_to_a_daemon_request(form: dict[str, list[str]], expected: object) -> None:
     change = order(form)
-    assert (change and change[0]) == asked
+    assert (change and change[0]) == expected
 
 
 @pytest.mark.parametrize(("path", "status"), [("/changes?of=//[", 404), ("/login?back=//[", 200)])
-def test_an_address_that_is_none_leads_nowhere(path: str, status: int) -> None:
+def test_invalid_url_parameter_is_handled(path: str, status: int) -> None:
     assert Asker(FakeDaemon())(path).status == status
 
 
-def test_connections_that_are_not_known_are_not_counted_as_none() -> None:
+def test_connections_page_shows_an_error_instead_of_a_zero_count() -> None:
     daemon = FakeDaemon()
     daemon.refuses = ControlError("no answer")
     page = Asker(daemon)("/connections").body

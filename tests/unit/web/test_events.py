@@ -1,4 +1,4 @@
-"""Events over HTTP: chosen by name and kind, waited for, and as a stream."""
+"""Events over HTTP: filters, long polling and the stream."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.unit.web.test_app import ALL
 
 
 class Remembering(FakeDaemon):
-    """A daemon with a history, in which something may happen."""
+    """A daemon with an event history that a test can add to."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -56,7 +56,7 @@ def run(test: Callable[[Remembering, Events], Any]) -> Any:
 
 
 @pytest.mark.parametrize(
-    ("asked", "numbers"),
+    ("query", "numbers"),
     [
         (After(), [1, 2, 3, 4, 5]),
         (After(since=f"{NOW:.0f}"), [1, 2, 3, 4, 5]),
@@ -67,16 +67,16 @@ def run(test: Callable[[Remembering, Events], Any]) -> Any:
         (After(name="10.0.0.2", kind=EventKind.SERVER), [2]),
         (After(kind=EventKind.SERVER, limit=2), [3, 4]),
         (After(kind=EventKind.SERVER, limit=2, after=1), [2, 3]),
-        (After(name="nobody"), []),
-        (After(name="nobody", after=1, wait_s=0.05), []),
+        (After(name="unknown"), []),
+        (After(name="unknown", after=1, wait_s=0.05), []),
     ],
 )
-def test_events_are_chosen_before_they_are_counted(asked: After, numbers: list[int]) -> None:
-    answer = run(lambda _, events: events.listed(asked))
+def test_filters_apply_before_the_limit(query: After, numbers: list[int]) -> None:
+    answer = run(lambda _, events: events.listed(query))
     assert [event.number for event in msgspec.json.decode(answer, type=schema.EventList).events] == numbers
 
 
-def test_who_waits_for_one_kind_is_not_woken_by_others() -> None:
+def test_long_poll_ignores_events_that_do_not_match() -> None:
     async def test(daemon: Remembering, events: Events) -> bytes:
         waiting = asyncio.create_task(events.listed(After(name="VI_2", after=5, wait_s=9)))
         for name in ("VI_1", "VI_2"):
@@ -89,7 +89,7 @@ def test_who_waits_for_one_kind_is_not_woken_by_others() -> None:
     assert (event.number, event.name) == (7, "VI_2")
 
 
-def test_a_stream_leaves_out_what_is_not_meant() -> None:
+def test_stream_omits_events_that_do_not_match() -> None:
     async def test(daemon: Remembering, events: Events) -> bytes:
         stream = events.happening(SomeEvents(kind=EventKind.RELOAD), 4, NOW)
         assert await anext(stream) == b":\n\n"
@@ -99,14 +99,14 @@ def test_a_stream_leaves_out_what_is_not_meant() -> None:
     assert run(test).startswith(b"id: 1800000000.0:6\ndata: {")
 
 
-def test_a_time_that_is_none_is_refused_with_examples() -> None:
+def test_invalid_time_is_rejected_with_examples() -> None:
     answer = Asker(FakeDaemon(), ALL)("/api/v1/events?since=lunch")
     assert answer.status == 400
-    assert "'lunch' is no time: write 3:12" in answer.body
+    assert "invalid time 'lunch': expected a value such as 3:12" in answer.body
 
 
 @pytest.mark.parametrize(("east", "shown"), [(0, True), (60, False)])
-def test_the_page_reads_times_in_the_zone_of_the_reader(east: int, shown: bool) -> None:
+def test_events_page_parses_times_in_the_browser_time_zone(east: int, shown: bool) -> None:
     minute = time.strftime("%Y-%m-%dT%H:%M", time.gmtime(NOW))
     view = View("/events", (("since", minute), ("until", minute), ("zone", str(east))), "en", may_change=False)
     _, values = KINDS["/events"].content(view, State(snapshot(), {}, Remembering().history.latest(1)))
@@ -114,6 +114,6 @@ def test_the_page_reads_times_in_the_zone_of_the_reader(east: int, shown: bool) 
 
 
 @pytest.mark.parametrize(("query", "shown"), [(f"since={NOW:.0f}", True), (f"since={NOW + 1:.0f}", False), ("until=2h", False)])
-def test_the_form_of_the_page_chooses_a_period(query: str, shown: bool) -> None:
+def test_events_page_filters_by_period(query: str, shown: bool) -> None:
     for path in (f"/events?{query}", f"/changes?of=/events?{query}"):
         assert ("MASTER" in Asker(FakeDaemon(), ALL)(path).body) is shown

@@ -1,4 +1,4 @@
-"""The board for Grafana: what it asks for exists, and only of the nodes that are chosen."""
+"""The Grafana dashboard: its queries use existing metrics, and only those of the selected nodes."""
 
 from __future__ import annotations
 
@@ -22,23 +22,23 @@ QUERIES += [annotation["target"]["expr"] for annotation in BOARD["annotations"][
 CHOSEN = 'cluster=~"$cluster", job=~"$job", instance=~"$instance"'
 
 
-def test_it_asks_for_metrics_that_exist() -> None:
+def test_queries_use_existing_metrics() -> None:
     known = set(re.findall(r"^# TYPE (\S+)", exposition(snapshot(), keepalived=False).decode(), re.MULTILINE))
     variables = [variable["query"]["query"] for variable in BOARD["templating"]["list"] if variable["type"] == "query"]
     assert {name for asked in (*QUERIES, *variables) for name in re.findall(r"\brelevo_\w+", asked)} <= known
 
 
-def test_every_series_is_of_the_nodes_that_are_chosen() -> None:
+def test_every_query_filters_by_the_selected_nodes() -> None:
     for asked in QUERIES:
         assert len(re.findall(r"\b(?:relevo_\w+|up)\b", asked)) == asked.count(f"{{{CHOSEN}"), asked
 
 
-def test_prometheus_understands_every_query(tmp_path: Path) -> None:
+def test_promtool_accepts_every_query(tmp_path: Path) -> None:
     rules = [
         {"record": f"query_{number}", "expr": asked.replace("$__rate_interval", "1m").replace("$__range", "1h")}
         for number, asked in enumerate(QUERIES)
     ]
-    (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "board", "rules": rules}]}))  # JSON is YAML
+    (tmp_path / "rules.yml").write_text(json.dumps({"groups": [{"name": "test", "rules": rules}]}))  # JSON is YAML
     done = subprocess.run([program("promtool"), "check", "rules", str(tmp_path / "rules.yml")], capture_output=True, check=False)
     assert done.returncode == 0, done.stdout.decode() + done.stderr.decode()
 
@@ -73,7 +73,7 @@ def test_a_panel_names_the_cluster(panel: dict[str, Any]) -> None:
         assert all("{{cluster}}" in target["legendFormat"] for target in panel["targets"])
 
 
-def test_nothing_is_there_twice() -> None:
+def test_no_duplicate_queries_ids_or_overlapping_panels() -> None:
     assert [asked for asked, count in Counter(QUERIES).items() if count > 1] == []
     assert len({panel["id"] for panel in BOARD["panels"]}) == len(BOARD["panels"])
     places = [panel["gridPos"] for panel in BOARD["panels"]]
@@ -85,7 +85,7 @@ def test_nothing_is_there_twice() -> None:
 
 
 @pytest.mark.parametrize("panel", PANELS, ids=lambda panel: panel["title"])
-def test_a_panel_says_what_it_shows_and_in_what_unit(panel: dict[str, Any]) -> None:
+def test_panel_has_a_description_and_a_unit(panel: dict[str, Any]) -> None:
     assert panel["description"]
     if panel["type"] in ("timeseries", "bargauge"):
         assert panel["fieldConfig"]["defaults"]["unit"]

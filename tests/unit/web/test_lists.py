@@ -31,7 +31,7 @@ def names(page: Any) -> list[str]:
 
 
 @pytest.mark.parametrize(("path", "limit"), [("/servers", 7), ("/servers", 60), ("/services", 1), ("/services", 12)])
-def test_pages_have_everything_once_in_the_order_of_names(path: str, limit: int) -> None:
+def test_pages_return_every_row_once_sorted_by_name(path: str, limit: int) -> None:
     shown, after, told = snapshot(servers=12, services=12), "", []
     for _ in range(150):
         page = asked(f"{path}?limit={limit}&after={quote(after)}", shown)
@@ -44,14 +44,14 @@ def test_pages_have_everything_once_in_the_order_of_names(path: str, limit: int)
     assert told == ([*product(virtual, real)] if path == "/servers" else [("", name) for name in virtual])
 
 
-def test_a_page_goes_on_after_a_server_that_is_gone() -> None:
+def test_pagination_continues_after_a_removed_server() -> None:
     after = quote("TCP 192.0.2.80:80 10.0.0.5:80")
     assert names(asked(f"/servers?after={after}")) == ["10.0.0.10:80", "10.0.0.2:80", "10.0.0.3:80"]
     assert asked(f"/servers?after={quote('Z')}") == {"total": 5, "next": "", "servers": []}
 
 
 def test_services_of_one_mark_are_on_one_page() -> None:
-    """Nothing else tells the one of IPv4 from that of IPv6."""
+    """The IPv4 and IPv6 services of one mark have the same name, so a cursor cannot separate them."""
     both = [service(server(1), address=address, port=0, mark=5) for address in ("0.0.0.0", "::")]
     first = asked("/services?limit=1", node(*both, service(server(1))))
     assert [row["name"] for row in first["services"]] == ["TCP 192.0.2.80:80"]
@@ -62,7 +62,7 @@ def test_services_of_one_mark_are_on_one_page() -> None:
 @pytest.mark.parametrize(
     ("query", "expected"),
     [
-        ("name=10.0.0.1", ["10.0.0.1:80"]),  # and not 10.0.0.10, of which it is a part
+        ("name=10.0.0.1", ["10.0.0.1:80"]),  # an exact match, so 10.0.0.10 is excluded
         ("name=10.0.0.", ["10.0.0.1:80", "10.0.0.2:80", "10.0.0.10:80", "10.0.0.2:80", "10.0.0.3:80"]),
         ("name=10.0.0.2&service=192.0.2.81", ["10.0.0.2:80"]),
         ("service=web", ["10.0.0.2:80", "10.0.0.3:80"]),
@@ -76,26 +76,26 @@ def test_filters_of_real_servers(query: str, expected: list[str]) -> None:
     assert (names(page), page["total"]) == (expected, len(expected))
 
 
-def test_a_row_says_why_a_server_is_out() -> None:
+def test_row_gives_the_reason_why_a_server_is_out_of_service() -> None:
     ordered = server(1, order="drain", ordered_by="anna", order_reason="disk swap")
     rows = asked("/servers", node(service(ordered, server(2, **DOWN), server(3))))["servers"]
     assert [row["reason"] for row in rows] == ["drain by anna: disk swap", "TCP_CHECK: connection refused", ""]
 
 
-def test_a_virtual_server_has_all_of_its_servers_in_its_counts() -> None:
+def test_service_row_counts_all_of_its_servers() -> None:
     (row,) = asked("/services?name=192.0.2.80&state=UP")["services"]
     assert (row["name"], row["servers"], row["servers_up"]) == ("TCP 192.0.2.80:80", 3, 2)
     assert asked("/services?state=DOWN")["total"] == 0
 
 
-def test_a_summary_counts_what_the_lists_have() -> None:
+def test_summary_counts_match_the_lists() -> None:
     counts = asked("/summary")
     for name, words in (("services", ServiceStatus), ("servers", ServerStatus)):
         assert counts[name] == {word: asked(f"/{name}?state={word}")["total"] for word in words}
     assert (counts["level"], counts["problems"], counts["instances"]) == ("warning", 1, {"MASTER": 1, "BACKUP": 0, "FAULT": 0})
 
 
-def test_counters_come_on_request() -> None:
+def test_counters_are_included_only_on_request() -> None:
     for path in ("/summary", "/services", "/servers"):
         with_them, without = asked(f"{path}?counters=true"), asked(path)
         rows = [(with_them, without)] if path == "/summary" else zip(with_them[path[1:]], without[path[1:]], strict=True)
@@ -104,7 +104,7 @@ def test_counters_come_on_request() -> None:
             assert row == short
 
 
-def test_every_state_has_its_word() -> None:
+def test_every_state_maps_to_an_enum_member() -> None:
     flags = product((True, False), (True, False), (True, False), ("", "drain", "maint", "weight 3"))
     real = tuple(server(n, up=up, sorry=sorry, kept=kept, order=order) for n, (up, sorry, kept, order) in enumerate(flags))
     virtual = [service(*real, up=up, uses_sorry_server=sorry) for up, sorry in product((True, False), repeat=2)]

@@ -1,4 +1,4 @@
-"""What browsers are told of a page: only what has changed, and it makes theirs the present one."""
+"""Live updates: a browser receives only the changes, and applying them yields the current page."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def some_text(random_: random.Random) -> str:
     return "\n".join(random_.choice(["", "a", "b", "c"]) for _ in range(random_.randrange(9)))
 
 
-def test_whatever_changes_every_browser_has_the_present_page(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_changes_keep_every_browser_up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live_updates, "EVERY_S", 0.0)
     random_ = random.Random(7)
     present = {"one": "", "two": ""}
@@ -55,7 +55,7 @@ def test_whatever_changes_every_browser_has_the_present_page(monkeypatch: pytest
     asyncio.run(scene())
 
 
-def test_only_what_changed_is_sent_and_to_who_was_away_everything(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recent_state_gets_edits_and_expired_state_gets_the_whole_page(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live_updates, "EVERY_S", 0.0)
     number = 0
 
@@ -76,7 +76,7 @@ def test_only_what_changed_is_sent_and_to_who_was_away_everything(monkeypatch: p
     asyncio.run(scene())
 
 
-def test_those_who_look_at_the_same_page_share_it_and_a_failure_is_everybody_s(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_equal_views_share_one_rendering_and_all_receive_its_error(monkeypatch: pytest.MonkeyPatch) -> None:
     made = 0
 
     async def render(_: View) -> Mapping[str, str]:

@@ -1,4 +1,4 @@
-"""Series that are there once, whatever a node has."""
+"""The metrics never contain duplicate series."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def showing(number: int, shown: Certificate, **changes: Any) -> Any:
     return server(number, checks=(check,), **changes)
 
 
-def test_a_certificate_is_one_series_on_however_many_servers() -> None:
+def test_certificate_on_many_servers_is_one_series() -> None:
     own = Certificate(name="/etc/relevo/web.pem", fingerprint_sha256="cd", begins_at=NOW, ends_at=NOW + 1)
     servers = [showing(number, ENDED) for number in range(1, 11)]
     assert samples(node(service(*servers), web_certificate=own), "relevo_certificate_expiry_timestamp_seconds") == [
@@ -35,7 +35,7 @@ def test_a_certificate_is_one_series_on_however_many_servers() -> None:
 
 
 def test_two_problems_of_one_subject_are_one_series() -> None:
-    """Prometheus counts a second one as a fault of the target."""
+    """Prometheus reports a duplicate series as a scrape error."""
     soon = replace(ENDED, ends_at=NOW + 60)
     shown = node(service(showing(1, ENDED, in_plane=False), showing(2, soon)))
     assert len(verdict(shown).problems) == 2

@@ -1,4 +1,4 @@
-"""The document of the API: everything in it says what it means."""
+"""The OpenAPI document: every element has a description."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from relevo.web.openapi import document
 
 SCHEMAS = document()["components"]["schemas"]
 PLAIN = {"Verdict.problems", "Problem.subject", "Problem.reason"}
-"""Fields whose names say enough."""
+"""Fields whose names need no description."""
 
 
 def test_every_type_field_and_argument_is_described() -> None:
@@ -36,7 +36,7 @@ def test_every_type_field_and_argument_is_described() -> None:
     assert {*silent} <= PLAIN
 
 
-def test_every_operation_has_a_name_of_its_own() -> None:
+def test_operation_ids_are_unique() -> None:
     names = [operation["operationId"] for methods in document()["paths"].values() for operation in methods.values()]
     assert sorted(names) == sorted({*names})
 
@@ -51,7 +51,7 @@ def test_every_default_is_a_value_that_its_schema_allows() -> None:
 
 
 @pytest.mark.parametrize("source", [None, "class Event(", ImportError()])
-def test_without_the_source_types_are_described_and_their_fields_are_not(source: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_source_omits_only_the_field_descriptions(source: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     def get_source(_: str) -> Any:
         if isinstance(source, Exception):
             raise source
@@ -59,14 +59,14 @@ def test_without_the_source_types_are_described_and_their_fields_are_not(source:
 
     monkeypatch.setattr(event_history, "__loader__", SimpleNamespace(get_source=get_source))
     described = descriptions([event_history.Event])["Event"]
-    assert (described[""], described["number"]) == ("Something that changed.", "")
+    assert (described[""], described["number"]) == ("A state change or other occurrence on a node.", "")
 
 
-def test_words_of_an_enumeration_are_described_as_json_has_them() -> None:
-    assert "\n- `maint`: Out of service." in SCHEMAS["ServerMode"]["description"]
+def test_enum_members_are_described_by_their_json_values() -> None:
+    assert "\n- `maint`: The server is out of service." in SCHEMAS["ServerMode"]["description"]
 
 
-def test_an_array_names_its_places() -> None:
+def test_array_like_struct_has_item_titles() -> None:
     assert [place["title"] for place in SCHEMAS["Sample"]["prefixItems"]] == [
         "at",
         "connections",
@@ -76,7 +76,7 @@ def test_an_array_names_its_places() -> None:
     ]
 
 
-def test_the_stream_is_no_json() -> None:
+def test_stream_is_documented_as_server_sent_events() -> None:
     operation = document()["paths"][BASE + STREAM.path]["get"]
     assert [*operation["responses"]["200"]["content"]] == ["text/event-stream"]
     assert "Last-Event-ID" in [parameter["name"] for parameter in operation["parameters"]]

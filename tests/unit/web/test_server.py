@@ -1,4 +1,4 @@
-"""The HTTP server on real sockets: clients that dawdle, smuggle or send too much."""
+"""The HTTP server on real sockets: slow clients, request smuggling and oversized requests."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ HEAD = b"GET /api/v1/status HTTP/1.1\r\nHost: 127.0.0.1\r\n"
 
 
 def answered(send: Callable[[socket.socket], None]) -> bytes:
-    """Return all that a client gets until the server closes its connection."""
+    """Return everything that a client receives until the server closes the connection."""
     listener = socket.create_server(("127.0.0.1", 0))
     server = Serving([([listener], Application(FakeDaemon()).guarded(Access()), None)])
 
@@ -45,13 +45,13 @@ def answered(send: Callable[[socket.socket], None]) -> bytes:
     return asyncio.run(run())
 
 
-def test_a_client_is_answered() -> None:
+def test_valid_request_returns_200() -> None:
     answer = answered(lambda sock: sock.sendall(HEAD + b"Connection: close\r\n\r\n"))
     assert answer.startswith(b"HTTP/1.1 200 ")
 
 
 @pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\nHos"])
-def test_who_asks_for_nothing_is_disconnected(sent: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_connection_times_out(sent: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(serving, "REQUEST_S", 0.1)
     assert answered(lambda sock: sock.sendall(sent)) == b""
 
@@ -59,11 +59,11 @@ def test_who_asks_for_nothing_is_disconnected(sent: bytes, monkeypatch: pytest.M
 @pytest.mark.parametrize(
     ("sent", "last"),
     [
-        (b"GET / HTTP/1.1\r\nHos", b""),  # the second head on its connection
+        (b"GET / HTTP/1.1\r\nHos", b""),  # the second request on the connection
         (b"POST /login HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 9\r\n\r\nto", b"HTTP/1.1 408 "),
     ],
 )
-def test_who_begins_a_request_must_end_it(sent: bytes, last: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incomplete_request_times_out(sent: bytes, last: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(serving, "REQUEST_S", 0.3)
     monkeypatch.setattr(request_body, "BODY_S", 0.1)
 
@@ -86,9 +86,9 @@ def test_who_begins_a_request_must_end_it(sent: bytes, last: bytes, monkeypatch:
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
     ],
 )
-def test_what_is_no_request_is_refused(sent: bytes) -> None:
+def test_malformed_request_is_rejected(sent: bytes) -> None:
     def send(sock: socket.socket) -> None:
-        with contextlib.suppress(OSError):  # the server may have ended the connection
+        with contextlib.suppress(OSError):  # the server may have closed the connection
             sock.sendall(sent)
             sock.shutdown(socket.SHUT_WR)
 

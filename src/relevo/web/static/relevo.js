@@ -1,15 +1,15 @@
-// Asks what has changed on a page, changes that alone, and counts how long ago things were.
+// Polls for changes to a page, applies only those, and updates relative times.
 //
-// What is on a page is the node's business: nothing here knows it. base.html names the attributes by which the two understand each
-// other. A part is replaced line by line (live.py), and then element by element, so that what somebody has selected, focused or
-// begun to click is still there afterwards.
+// This script is independent of the content of a page. base.html documents the data attributes that it reads. A section is updated
+// line by line (live_updates.py), and then element by element, so that the selection, the focus and a click in progress are
+// preserved.
 "use strict";
 const page = document.body.dataset;
 
 // -- ages -------------------------------------------------------------------------------------------------------------------
 
 const units = [["d", 86400], ["h", 3600], ["min", 60], ["s", 1]];
-const span = (seconds) => { // as observe.explain says it
+const span = (seconds) => { // same format as observe.explain
   const at = units.findIndex(([, size]) => seconds >= size);
   if (at < 0) return "0 s";
   const [name, size] = units[at], next = units[at + 1];
@@ -91,40 +91,40 @@ const change = ({at, version, parts = {}, edits = {}}) => {
   age();
 };
 
-// -- asking -----------------------------------------------------------------------------------------------------------------
+// -- polling ----------------------------------------------------------------------------------------------------------------
 
-const EVERY = 1000, PATIENCE = 5000; // milliseconds
-const RATE = 2.5; // bytes a millisecond: a page with much that changes asks less often
+const INTERVAL = 1000, TIMEOUT = 5000; // milliseconds
+const RATE = 2.5; // bytes a millisecond: a page with large updates polls less often
 const stale = (is) => { document.querySelector(".stale").hidden = !is; };
-let timer, asking = false;
-const look = async () => {
-  if (asking || document.hidden) return; // a tab that nobody sees asks again when somebody does
+let timer, polling = false;
+const poll = async () => {
+  if (polling || document.hidden) return; // a hidden tab resumes polling when it becomes visible
   clearTimeout(timer);
-  asking = true;
-  let pause = EVERY;
+  polling = true;
+  let pause = INTERVAL;
   try {
-    const answer = await fetch(`${page.live}&seen=${seen}`, {signal: AbortSignal.timeout(PATIENCE)});
-    if (answer.status === 401 || answer.status === 404) return location.reload(); // which says why
+    const answer = await fetch(`${page.live}&seen=${seen}`, {signal: AbortSignal.timeout(TIMEOUT)});
+    if (answer.status === 401 || answer.status === 404) return location.reload(); // the reloaded page shows the error
     if (!answer.ok) throw new Error(answer.statusText);
     change(await answer.json());
-    pause = Math.max(EVERY, answer.headers.get("content-length") / RATE);
+    pause = Math.max(INTERVAL, answer.headers.get("content-length") / RATE);
     stale(false);
   } catch {
     stale(true);
   }
-  asking = false;
-  timer = setTimeout(look, pause);
+  polling = false;
+  timer = setTimeout(poll, pause);
 };
 if (page.live) {
-  document.addEventListener("visibilitychange", look);
-  addEventListener("pageshow", look); // also when somebody comes back to a page that the browser has kept
+  document.addEventListener("visibilitychange", poll);
+  addEventListener("pageshow", poll); // also when a page is restored from the back/forward cache
 }
 addEventListener("keydown", (event) => {
   if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.matches("input")) return;
   event.preventDefault();
   document.getElementById("search").focus();
 });
-addEventListener("formdata", ({target, formData}) => { // "3:12" is that of the reader
+addEventListener("formdata", ({target, formData}) => { // times such as "3:12" are in the user's time zone
   if (target.id === "when") formData.set("zone", -new Date().getTimezoneOffset());
 }, true);
 setInterval(age, 1000);
