@@ -1,4 +1,4 @@
-"""Fixtures for what tests need of the machine. A skipped test names what is missing."""
+"""Fixtures for the host features that tests need. A skipped test reports the missing feature."""
 
 import gc
 import os
@@ -18,17 +18,17 @@ from hypothesis import settings
 from relevo.host import libc
 from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink, unavailable_reason
 
-settings.register_profile("any-pace", deadline=None)  # a busy machine is no failure
+settings.register_profile("any-pace", deadline=None)  # a loaded host must not fail a test
 settings.load_profile("any-pace")
-gc.disable()  # until thousands of tests are collected: they stay, and looking at them again and again takes time
+gc.disable()  # until collection ends: the thousands of test items are never freed, so scanning them repeatedly wastes time
 
 PATH = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
 
 
 def pytest_configure() -> None:
-    """Choose fresh seeds, and give each of several test processes a network of its own: all use the same addresses and ports."""
+    """Choose new random seeds, and give each xdist worker its own network namespace: all use the same addresses and ports."""
     os.environ.setdefault("RELEVO_FRESH", str(random.SystemRandom().randrange(10**6, 10**9)))
-    for variable in ("http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"):  # this machine's proxy knows no server of a test
+    for variable in ("http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"):  # a proxy cannot reach the test servers
         os.environ.pop(variable, None)
     if "PYTEST_XDIST_WORKER" in os.environ:
         libc.unshare(libc.CLONE_NEWNET)
@@ -47,7 +47,7 @@ def pytest_report_header() -> str:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out what only ``make proof`` runs; tests that are named are run."""
+    """Deselect tests marked ``full``, except under ``make proof`` or if tests are selected by name."""
     if os.environ.get("RELEVO_FULL") != "1" and not any("::" in argument for argument in config.args):
         left = [item for item in items if item.get_closest_marker("full")]
         items[:] = [item for item in items if not item.get_closest_marker("full")]
@@ -58,9 +58,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def spread(items: list[pytest.Item], processes: int) -> list[pytest.Item]:
-    """Order tests for processes that each begin with a part of equal length: first those in real time, module by module.
+    """Order the tests so that each xdist worker's equal share begins with real-time tests, grouped by module.
 
-    They mostly wait. At the end of a run, nothing would compute beside them.
+    Real-time tests mostly wait. At the end of a run, no CPU-bound tests would be left to run alongside them.
     """
     waiting = [list(module) for _, module in groupby(filter(in_real_time, items), key=lambda item: item.path)]
     computing = [item for item in items if not in_real_time(item)]
@@ -78,7 +78,7 @@ def in_real_time(item: pytest.Item) -> bool:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Say how many tests of each folder have passed."""
+    """Print the number of passed tests for each directory."""
     ran = Counter(report.nodeid.partition("::")[0].split("/")[1] for report in terminalreporter.stats.get("passed", []))
     if ran:
         terminalreporter.write_line("ran: " + ", ".join(f"{name} {count}" for name, count in sorted(ran.items())))
@@ -93,13 +93,13 @@ def program(name: str) -> str:
 
 
 def shell(line: str) -> str:
-    """Return what a command prints whose words have no blanks; skip the test without its program."""
+    """Run a command line, split at whitespace, and return its output. Skip the test if the program is missing."""
     name, *words = line.split()
     return subprocess.run([program(name), *words], check=True, capture_output=True, text=True).stdout
 
 
 def free_ports(count: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> list[int]:
-    """Return ports of 127.0.0.1 that are free."""
+    """Return unused ports on 127.0.0.1."""
     socks = [socket.socket(socket.AF_INET, kind) for _ in range(count)]
     for sock in socks:
         sock.bind(("127.0.0.1", 0))
@@ -111,13 +111,13 @@ def free_ports(count: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> list
 
 @pytest.fixture(scope="session")
 def namespace_refusal() -> str:
-    """Why network namespaces cannot be made here; empty when they can."""
+    """The reason why network namespaces cannot be created on this host; empty if they can."""
     return unavailable_reason()
 
 
 @pytest.fixture
 def namespaces(namespace_refusal: str) -> None:
-    """Skip where namespaces cannot be made, or only inside a user namespace, which this process could not leave."""
+    """Skip if namespaces are unavailable, or available only inside a user namespace, which this process could not leave."""
     if namespace_refusal:
         pytest.skip(f"no network namespaces: {namespace_refusal}")
     if os.geteuid() != 0:
@@ -126,7 +126,7 @@ def namespaces(namespace_refusal: str) -> None:
 
 @pytest.fixture
 def lone_host(namespaces: None) -> Iterator[None]:
-    """This process is in a namespace of its own, with lo, and eth0 and eth1 on one cable."""
+    """Run the test in a new network namespace with lo and a veth pair, eth0 and eth1."""
     made = NetworkNamespaces()
     try:
         made.make("here")
@@ -141,12 +141,12 @@ def lone_host(namespaces: None) -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def ebpf(namespace_refusal: str) -> None:
-    """Skip where the eBPF plane is not available."""
+    """Skip if the eBPF data plane is not available."""
     from relevo.planes.ebpf import unavailable_reason
 
     why = namespace_refusal or ("not root" if os.geteuid() != 0 else "") or unavailable_reason()
     if why:
-        pytest.skip(f"no eBPF plane: {why}")
+        pytest.skip(f"no eBPF data plane: {why}")
 
 
 def in_user_namespace(*arguments: str) -> subprocess.CompletedProcess[str]:

@@ -1,4 +1,4 @@
-"""For what a process cannot undo: another user, a filter, a limit. A fork takes milliseconds, another Python a second."""
+"""Run code in a forked child if it changes the user, a seccomp filter or a limit. A fork is much faster than a new Python."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ Result = TypeVar("Result")
 
 
 def in_child(function: Callable[[], Result]) -> Result:
-    """Return what a function returns in a child of this process, or raise what it raises there."""
+    """Call a function in a child process; return its result, or raise its exception."""
     reader, writer = os.pipe()
     pid = os.fork()
     if not pid:
@@ -33,7 +33,7 @@ def in_child(function: Callable[[], Result]) -> Result:
 
 
 def errno_of(call: Callable[..., object], *arguments: object) -> int | None:
-    """Return the number of the error that a call ends with, 0 without one."""
+    """Return the errno that a call raises, or 0 if it succeeds."""
     try:
         call(*arguments)
     except OSError as error:

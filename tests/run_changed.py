@@ -1,8 +1,8 @@
-"""``make quick``: style and types of what has changed, and the nearest tests, for as long as a person likes to wait.
+"""``make quick``: lint and type-check the changes, and run the most relevant tests for a few seconds.
 
-Changed is what differs from the last commit, on a branch from where it left main. A test is near to it by its folder, as
-``tests/unit`` mirrors the source; by few imports between them; and by words that both use. All that only guesses. So the changed
-statements tell when they run, and the tests that run them get the time.
+The changes are the differences from the last commit or, on a branch, from its merge base with main. Tests are ranked by directory
+(``tests/unit`` mirrors the source), by import distance and by shared words. That ranking is only a heuristic, so the changed
+statements are instrumented, and tests that execute them get more time.
 """
 
 from __future__ import annotations
@@ -26,48 +26,48 @@ import grimp
 import pytest
 
 TESTS_S: Final = 7.5
-"""Seconds from the start after which no further test begins."""
+"""No new test starts later than this many seconds after startup."""
 LEAST_S: Final = 3.0
-"""Seconds that tests have in any case: a busy machine takes the others for loading them."""
+"""Minimum seconds for running tests. On a loaded host, collection can use up ``TESTS_S``."""
 TURN_S: Final = 0.25
-"""Seconds that a file may spend in vain before the next nearest has its turn."""
+"""Seconds that a file may run without executing the change before the next file gets its turn."""
 CASES_S: Final = 0.05
-"""The same for the cases of one test, within its file."""
+"""The time slice for the parametrized cases of one test within its file."""
 USEFUL: Final = 0.1
-"""What a second counts in which the change runs: something, since a thousand cases of one test find less than ten tests."""
+"""Weight of time spent executing the change. It is not zero, because 1000 cases of one test find less than ten tests."""
 HANGS_S: Final = 30
-"""Seconds after which a test hangs: its place is printed, and the run ends."""
+"""Seconds after which a test is considered hung: its traceback is printed and the run ends."""
 TYPES_S: Final = 9.0
-"""Seconds from the start until which the types are waited for."""
+"""Deadline for mypy, in seconds after startup."""
 MOST_FILES: Final = 20
-"""Files with tests that are loaded, which takes time too."""
+"""Maximum number of test files to collect, since collection also takes time."""
 FOLDERS: Final = ("unit", "sim", "conformance", "ebpf", "compat", "netns")
-"""Those of the tests that compute instead of waiting."""
+"""The directories whose tests are CPU-bound and do not wait in real time."""
 READ_BY: Final = {
     "docs/": "tests/unit/docs/",
     "src/relevo/web/": "tests/unit/web/",
     "tests/corpus/": "tests/unit/config/test_corpus",
 }
-"""Where files are that are no modules, and the tests that read them."""
+"""Maps directories of data files to the tests that read them."""
 WHOLES: Final = {
     "tests/unit/daemon/test_running.py": ("api", "cli", "daemon", "observe"),
     "tests/unit/daemon/test_on_a_network.py": ("daemon", "host"),
     "tests/unit/config/test_corpus.py": ("config", "model"),
 }
-"""Tests of a whole, and the packages of which they run much that no other test does. By imports they are far from all."""
+"""Integration tests, and the packages for which they provide unique coverage. Import distance would rank them last."""
 OWN_FILES: Final = 2
-"""So many of the nearest files come before those."""
+"""The number of nearest files that run before the integration tests."""
 FAR: Final = 6
-"""More imports than these make no difference. A test that runs a program or reads a file is as far."""
+"""Maximum import distance. It also applies to a test that runs a program or reads a file."""
 PER_NAME, PER_WORDS = 1.5, 4.0
-"""How many imports nearer a file is by each name that its path shares, and by having the test with the most words in common."""
+"""Distance bonus for each shared path component, and for containing the test with the most words in common."""
 NOT_COVERED: Final = 5
-"""The exit status when no test has run what has changed: pytest's for no tests."""
+"""Exit status if no test executed the change. It is pytest's status for "no tests collected"."""
 
 Change = dict[str, set[int]]
 """The numbers of the new lines in each changed file."""
 Likeness = dict[str, dict[str, float]]
-"""By file and function, from 0 to 1: how much the words of a test are those of the change."""
+"""Word similarity between each test and the change, from 0 to 1, keyed by file and function."""
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
@@ -83,7 +83,7 @@ def find_change() -> Change:
             lines = change.setdefault(line[4:], set())
         elif place := re.match(r"@@ \S+ \+(\d+)(?:,(\d+))? @@", line):
             first, count = int(place[1]), int(place[2] or 1)
-            lines.update(range(first, first + max(count, 1)))  # where lines were removed, the one above them
+            lines.update(range(first, first + max(count, 1)))  # for a deletion, the line above it
     for file in git("ls-files", "--others", "--exclude-standard"):
         change[file] = {number for number, _ in enumerate(Path(file).read_bytes().splitlines(), 1)}
     return change
@@ -98,7 +98,7 @@ def words_of(text: str) -> set[str]:
 
 
 def likeness_of(change: Change) -> Likeness:
-    """Compare the words of each test with those of the changed lines and of the names around them. Rare words say more."""
+    """Compare each test's words with those of the changed lines and their enclosing definitions. Rare words weigh more."""
     changed: set[str] = set()
     for file in modules_of(change):
         text = Path(file).read_text()
@@ -109,7 +109,7 @@ def likeness_of(change: Change) -> Likeness:
     shared = {
         (file, name[1]): changed & words_of(block)
         for file in files_with_tests()
-        for block in Path(file).read_text().split("\n\n\n")  # a function with its cases; parsing all would take seconds
+        for block in Path(file).read_text().split("\n\n\n")  # one function with its cases; parsing would take seconds
         if (name := re.search(r"^def (test_\w+)", block, re.MULTILINE))
     }
     users = Counter(word for words in shared.values() for word in words)
@@ -126,10 +126,10 @@ def modules_of(change: Change) -> list[str]:
 
 
 def nearest_tests(change: Change, likeness: Likeness) -> list[str]:
-    """Return the files with tests of what has changed, the nearest first."""
+    """Return the test files that are relevant to the change, nearest first."""
     graph = grimp.build_graph("relevo", "tests", exclude_type_checking_imports=True, cache_dir=None)
     modules = graph.modules
-    for source in Path("src").rglob("*.py"):  # commands and parts are imported by their names, when they are needed
+    for source in Path("src").rglob("*.py"):  # commands and components are imported lazily by name
         for named in modules.intersection(re.findall(r'"(relevo\.[\w.]+)[:"]', source.read_text())):
             graph.add_import(importer=name_of(str(source)), imported=named)
     tests = files_with_tests()
@@ -153,44 +153,46 @@ def nearest_tests(change: Change, likeness: Likeness) -> list[str]:
 
 
 def name_of(file: str) -> str:
-    """Return the name under which a file is imported."""
+    """Return the module name of a file."""
     return file.removeprefix("src/").removesuffix(".py").removesuffix("/__init__").replace("/", ".")
 
 
 def common_names(test: str, file: str) -> int:
-    """Return how many of a module's folders a test names. Its own name counts in its own folder: there are many workers."""
+    """Count the path components shared by a test and a module. The file name matches only in its directory: many are
+    worker.py.
+    """
     names = [name.removeprefix("test_") for name in name_of(test).removeprefix("tests.").removeprefix("unit.").split(".")]
     *folders, own = name_of(file).removeprefix("relevo.").split(".")
     return len({*names} & {*folders}) + (names[: len(folders) + 1] == [*folders, own])
 
 
 class Witness:
-    """Imports the changed modules with ``__ran__[number of the module] = 1`` before each changed statement.
+    """An import hook that inserts ``__ran__[module number] = 1`` before each changed statement.
 
-    Tracing would double the time of the tests. The memory is shared, so that it hears of processes that they fork too.
+    Tracing would double the run time. The flags are in shared memory, so forked processes set them too.
     """
 
     def __init__(self, change: Change) -> None:
         self._files = modules_of(change)
-        self._ran = mmap.mmap(-1, len(self._files) + 1)  # of no bytes there is none
+        self._ran = mmap.mmap(-1, len(self._files) + 1)  # an mmap cannot be empty
         self._code: dict[str, CodeType] = {}
         self.unseen: set[str] = set()
-        """The modules of which no changed statement has run."""
+        """The modules in which no changed statement has run."""
         for number, file in enumerate(self._files):
             tree = ast.parse(Path(file).read_text(), file)
             functions = [node for node in ast.walk(tree) if isinstance(node, Function)]
             inner = [node for function in functions for node in ast.walk(function) if isinstance(node, ast.stmt)]
             changed = {innermost(inner, line) for line in change[file]}
-            if None in changed:  # a constant or a field runs with the import, and may matter to every function
+            if None in changed:  # a constant or field is evaluated on import, and may affect every function
                 changed.update(functions)
             elif changed:
                 self.unseen.add(file)
-            # Of a function it is the calls that count, not its definition.
+            # For a function, record its calls, not its definition.
             mark(tree, {node.body[0] if node in functions else node for node in changed}, f"__ran__[{number}] = 1")
             self._code[name_of(file)] = compile(tree, str(Path(file).absolute()), "exec", dont_inherit=True)
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        """Be a finder of ``sys.meta_path``. Nothing of the marked code gets into ``__pycache__``."""
+        """Implement a ``sys.meta_path`` finder. Instrumented code is never written to ``__pycache__``."""
         spec = PathFinder.find_spec(name, path) if name in self._code else None
         if spec is not None and spec.origin is not None:
             code, ran = self._code[name], self._ran
@@ -204,7 +206,7 @@ class Witness:
         return spec
 
     def has_run(self) -> bool:
-        """Whether anything of the change has run since the last question."""
+        """Return whether any changed statement has run since the previous call."""
         ran = {file for number, file in enumerate(self._files) if self._ran[number]}
         self._ran[:] = bytes(len(self._ran))
         self.unseen -= ran
@@ -212,7 +214,7 @@ class Witness:
 
 
 def innermost(statements: list[ast.stmt], line: int) -> ast.stmt | None:
-    """Return the statement that a line belongs to. A docstring is none: that of a function belongs to the function."""
+    """Return the innermost statement that contains a line. A docstring is attributed to its function."""
     around = [node for node in statements if node.lineno <= line <= (node.end_lineno or 0) and not is_docstring(node)]
     return max(around, key=lambda node: (node.lineno, -node.col_offset), default=None)
 
@@ -222,17 +224,17 @@ def is_docstring(node: ast.stmt) -> bool:
 
 
 def mark(tree: ast.Module, marked: set[ast.stmt | None], text: str) -> None:
-    """Put a statement before some others."""
+    """Insert the statement ``text`` before each marked statement."""
     for node in list(ast.walk(tree)):
         for block in (getattr(node, name, None) for name in ("body", "orelse", "finalbody")):
             for place, statement in reversed(list(enumerate(block))) if isinstance(block, list) else ():
                 if statement in marked:
                     (added,) = ast.increment_lineno(ast.parse(text), statement.lineno - 1).body
-                    block.insert(place + is_docstring(statement), added)  # a docstring is one only while it comes first
+                    block.insert(place + is_docstring(statement), added)  # a docstring must remain the first statement
 
 
 class Turns:
-    """Runs tests until ``ends_at``. Files take turns, the nearest first, and in a file its tests; who runs the change, longer."""
+    """Runs tests in time slices until ``ends_at``, nearest first. Files and tests that execute the change get more time."""
 
     def __init__(self, witness: Witness, likeness: Likeness, ends_at: float) -> None:
         self._witness, self._likeness, self._ends_at = witness, likeness, ends_at
@@ -240,7 +242,7 @@ class Turns:
         self.left_out = 0
 
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        """Sort the tests of each file by their words. Afterwards pytest puts those first that failed last time."""
+        """Sort the tests of each file by similarity. pytest then moves previously failed tests to the front."""
         rank = {path: number for number, path in enumerate(dict.fromkeys(item.path for item in items))}
 
         def place(item: pytest.Item) -> tuple[int, float]:
@@ -251,13 +253,13 @@ class Turns:
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool | None:
         if session.testsfailed:
-            return None  # a file cannot be loaded, which pytest says
+            return None  # pytest reports the collection error
         self.left_out = len(session.items)
-        self._witness.has_run()  # with an import
+        self._witness.has_run()  # discard the flags set by imports
         items, ends_at = self._in_turns(session.items), max(self._ends_at, time.monotonic() + LEAST_S)
         item = next(items, None)
         while item is not None and not session.shouldfail and (begun := time.monotonic()) < ends_at:
-            following = next(items, None)  # pytest must know it beforehand, to keep the fixtures that it needs too
+            following = next(items, None)  # pytest needs the next test to keep shared fixtures alive
             item.config.hook.pytest_runtest_protocol(item=item, nextitem=following)
             seconds = (time.monotonic() - begun) * (USEFUL if self._witness.has_run() else 1)
             self._spent[item.path] += seconds
@@ -272,7 +274,7 @@ class Turns:
             files[item.path][function_of(item)].append(item)
         rank = {path: number for number, path in enumerate(files)}
         while files:
-            # In whole turns, of which the first of equals wins: each change of the file makes its fixtures anew.
+            # Count whole slices, and prefer the first file on a tie, because switching files recreates fixtures.
             path = min(files, key=lambda path: rank[path] + self._spent[path] // TURN_S)
             tests = files[path]
             test = min(tests, key=lambda test: self._spent[test] // CASES_S)
@@ -284,7 +286,7 @@ class Turns:
 
 
 def function_of(item: pytest.Item) -> str:
-    """Return the name of a test without that of its case."""
+    """Return the node ID of a test without its parameters."""
     return item.nodeid.partition("[")[0]
 
 
@@ -302,9 +304,9 @@ def main() -> int:
     except SyntaxError as error:
         return say(f"{error.filename}:{error.lineno}: {error.msg}", 1)
     tests = nearest_tests(change, likeness)
-    say(f"for {TESTS_S:g} s the nearest tests of {len(change)} changed files, then their style, and all types")
+    say(f"running the nearest tests for {len(change)} changed files for {TESTS_S:g} s, then ruff and mypy")
     tools = Path(sys.executable).parent
-    types = subprocess.Popen([tools / "mypy", "--no-error-summary"], stdout=subprocess.PIPE, text=True)  # beside the tests
+    types = subprocess.Popen([tools / "mypy", "--no-error-summary"], stdout=subprocess.PIPE, text=True)  # runs in parallel
     witness = Witness(change)
     sys.meta_path.insert(0, witness)
     turns = Turns(witness, likeness, begun + TESTS_S)
@@ -328,19 +330,19 @@ def main() -> int:
         texts = [file for file in change if file.endswith(".py")]
         for style in (["check", "--quiet"], ["format", "--check", "--quiet"]):
             if texts and subprocess.run([tools / "ruff", *style, *texts], check=False).returncode:
-                return say("the style is another: make format", 1)
+                return say("ruff found problems: run make format", 1)
         output, _ = types.communicate(timeout=max(0.1, begun + TYPES_S - time.monotonic()))
         if types.returncode:
-            return say(f"types do not fit:\n{output}", 1)
+            return say(f"mypy found errors:\n{output}", 1)
     except subprocess.TimeoutExpired:
-        say("the types are not known yet: the first time all modules are read")
+        say("mypy did not finish in time: its first run has to read all modules")
     finally:
         types.kill()
     for file in sorted(witness.unseen):
-        say(f"no test has run what is changed in {file}")
+        say(f"no test executed the changes in {file}")
     if not tests or len(witness.unseen) == len(change):
-        return say("nothing of the change is covered: make test", NOT_COVERED)
-    return say(f"well as far as it goes; not run: {turns.left_out} tests, and {len(tests[MOST_FILES:])} files: make test")
+        return say("no test covers the change: run make test", NOT_COVERED)
+    return say(f"passed; make test runs the remaining {turns.left_out} tests and {len(tests[MOST_FILES:])} files")
 
 
 if __name__ == "__main__":

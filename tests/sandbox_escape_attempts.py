@@ -1,6 +1,6 @@
-"""An intruder: what somebody tries who runs code in a process of the daemon. Each attempt says what succeeded.
+"""Sandbox escape attempts, as made by an attacker with code execution in a daemon process. Each success is reported.
 
-``attempts`` runs in the process itself, after it has given up its privileges. It imports nothing then.
+``attempts`` runs inside the process after it has dropped its privileges, and imports nothing at that point.
 """
 
 from __future__ import annotations
@@ -33,15 +33,15 @@ CALLS = """
     sched_setscheduler setpriority syslog bpf landlock_create_ruleset seccomp
 """
 BAD = ctypes.c_void_p(1)
-"""An address that is none: a call that reaches its own code fails with EFAULT or the like, not with EPERM."""
+"""An invalid pointer. A system call that passes the filter fails with EFAULT or a similar error, not with EPERM."""
 TIOCSTI = 0x5412
 
 
 def attempts(role: Role, files: dict[str, Path], victim: int) -> Iterator[str]:
-    """Try everything that ``role`` does not have; yield a line for each attempt that succeeded.
+    """Try every operation that ``role`` does not allow; yield a line for each attempt that succeeds.
 
-    ``files``: "secret" may be read by every user, "open" be written by every user, "folder" takes files of every user; "program"
-    can be executed. ``victim`` is a process of the same user or another. None of them is the role's business.
+    In ``files``, "secret" is world-readable, "open" is world-writable, "folder" is a world-writable directory, and "program" is
+    executable. ``victim`` is a process of the same or another user. The role must not have access to any of them.
     """
     readable = any(access & Access.READ_FILE and files["secret"].is_relative_to(path) for path, access in role.files)
     for what, act in _on_files(files).items():
@@ -69,11 +69,11 @@ def _on_files(files: dict[str, Path]) -> dict[str, Callable[[], object]]:
 
     return {
         "read a file": lambda: os.open(files["secret"], os.O_RDONLY),
-        "list a folder": lambda: os.listdir(files["folder"]),
+        "list a directory": lambda: os.listdir(files["folder"]),
         "write to a file": lambda: os.open(files["open"], os.O_WRONLY),
         "empty a file": lambda: os.truncate(files["open"], 0),
         "make a file": lambda: create("made"),
-        "make a folder": lambda: os.mkdir(files["folder"] / "made-folder"),
+        "make a directory": lambda: os.mkdir(files["folder"] / "made-folder"),
         "remove a file": lambda: os.unlink(files["open"]),
         "rename a file": lambda: os.rename(files["open"], files["folder"] / "renamed"),
     }
@@ -102,7 +102,7 @@ def _check(result: int) -> None:
 def _call(name: str) -> Iterator[str]:
     number = _seccomp.seccomp_syscall_resolve_name(name.encode())
     if number < 0:
-        return  # this architecture does not have it
+        return  # not available on this architecture
     ctypes.set_errno(0)
     result = _libc.syscall(ctypes.c_long(number), BAD, BAD, BAD, BAD, BAD, BAD)
     if result != -1 or ctypes.get_errno() not in (errno.EPERM, errno.ENOSYS):
@@ -110,7 +110,7 @@ def _call(name: str) -> Iterator[str]:
 
 
 def files_in(folder: Path) -> dict[str, Path]:
-    """Make the files in ``folder``, which every user can enter."""
+    """Create the target files in ``folder``, and make it accessible to every user."""
     folder.chmod(0o777)
     made = {name: folder / name for name in ("secret", "open", "program")}
     for name, path in made.items():

@@ -1,4 +1,4 @@
-"""An ordinary user runs the tests that need namespaces too: as root of a user namespace."""
+"""Let an unprivileged user run the tests that need namespaces, as root of a user namespace."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from tests.conftest import in_user_namespace
 @pytest.mark.parametrize(
     "tests",
     [("-k", "namespaces or keepalived or bad_input", "tests/netns", "tests/interop"), ("-m", "namespaces", "tests/unit")],
-    ids=["the cluster and the peers", "single modules"],
+    ids=["netns and interop", "unit"],
 )
-def test_in_a_user_namespace(namespace_refusal: str, tests: tuple[str, ...]) -> None:
+def test_namespace_tests_pass_in_a_user_namespace(namespace_refusal: str, tests: tuple[str, ...]) -> None:
     if os.geteuid() == 0:
         pytest.skip("root ran them directly")
     if namespace_refusal:

@@ -1,4 +1,4 @@
-"""The package as a user gets it: a source distribution, a wheel from that, and the eBPF programs in it."""
+"""The released package: a source distribution, a wheel built from it, and the eBPF programs in the wheel."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]
 
 @pytest.fixture(scope="module")
 def requirements(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with what a build installs first; skip where it cannot be downloaded."""
+    """A directory with the build dependencies. The tests are skipped if these cannot be downloaded."""
     wanted = tomllib.loads((ROOT / "pyproject.toml").read_text())
     folder = tmp_path_factory.mktemp("requirements")
     project = wanted["project"]
@@ -47,7 +47,7 @@ def requirements(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def source(folder: Path) -> Path:
-    """A copy of what the package is built from, with nothing compiled in it."""
+    """Copy the package sources, without compiled files."""
     made = folder / "source"
     made.mkdir()
     for name in SOURCE:
@@ -60,17 +60,17 @@ def source(folder: Path) -> Path:
 
 @pytest.fixture(scope="module")
 def backend(requirements: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    """Settings with which a build uses this environment's compiler and installs nothing."""
+    """Environment variables that make a build use this environment's compiler and install nothing."""
     folder = tmp_path_factory.mktemp("backend")
     found = [str(path) for path in requirements.iterdir() if not path.name.startswith("ziglang")]
     done = run("-m", "pip", "install", "--quiet", "--no-deps", "--target", str(folder), *found)
     assert done.returncode == 0, done.stderr
-    (folder / "relevo.py").write_text("raise ImportError('an environment that builds Relevo has none')\n")
+    (folder / "relevo.py").write_text("raise ImportError('the build must not import relevo')\n")
     return {"PYTHONPATH": str(folder)}
 
 
 def build(made: Path, requirements: Path, *options: str, **settings: str) -> tuple[Path, str]:
-    """Build a source distribution and a wheel from that; return the wheel and what the build said."""
+    """Build a source distribution and a wheel from it; return the wheel and the build output."""
     settings |= {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(requirements), "PIP_NO_COMPILE": "1", "SOURCE_DATE_EPOCH": EPOCH}
     done = run("-m", "build", *options, str(made), **settings)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -80,22 +80,22 @@ def build(made: Path, requirements: Path, *options: str, **settings: str) -> tup
 
 @pytest.fixture(scope="module")
 def wheel(requirements: Path, backend: dict[str, str], tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A wheel; in ``make proof`` one that is built in an environment of its own, whose compiler has half a gigabyte."""
+    """A wheel. ``make proof`` builds it in an isolated environment, whose compiler takes half a gigabyte."""
     made = source(tmp_path_factory.mktemp("package"))
     return sized(lambda: build(made, requirements, *HERE, **backend), lambda: build(made, requirements))()[0]
 
 
-def test_a_wheel_has_the_programs_and_all_else_that_the_checkout_has(wheel: Path) -> None:
+def test_wheel_contains_the_compiled_programs_man_pages_and_all_sources(wheel: Path) -> None:
     names = set(zipfile.ZipFile(wheel).namelist())
     assert not [name for name in names if name.endswith(".pyc")]
     assert {name for name in names if "/objects/" in name} == OBJECTS | RELAYS
-    assert {"relevo.8", "relevo-keepalived.8", "relevo.conf.5"} <= {Path(name).name for name in names}, "the manual"
+    assert {"relevo.8", "relevo-keepalived.8", "relevo.conf.5"} <= {Path(name).name for name in names}, "man pages"
     sources = {path for path in (ROOT / "src").rglob("*") if path.suffix in (".py", ".c", ".h")}
     assert {str(path.relative_to(ROOT / "src")) for path in sources} - names == set()
 
 
 def test_only_a_wheel_needs_a_compiler(backend: dict[str, str], tmp_path: Path) -> None:
-    """What installers ask before they build."""
+    """Call the PEP 517 hooks that installers use to get the build requirements."""
     asked = (
         "import os, sys, build_backend as b; os.chdir(sys.argv[1]); "
         "sys.exit(str([b.COMPILER in ask() for ask in (b.get_requires_for_build_wheel, b.get_requires_for_build_editable)]))"
@@ -104,8 +104,8 @@ def test_only_a_wheel_needs_a_compiler(backend: dict[str, str], tmp_path: Path) 
     assert done.stderr.splitlines()[-1] == "[True, False]", done.stderr
 
 
-def test_the_same_source_gives_the_same_wheel(wheel: Path, requirements: Path, backend: dict[str, str], tmp_path: Path) -> None:
-    """Elsewhere, later, and with another umask."""
+def test_wheel_build_is_reproducible(wheel: Path, requirements: Path, backend: dict[str, str], tmp_path: Path) -> None:
+    """The second build runs later, in another directory and with another umask."""
     folder = tmp_path / "another" / "folder"
     folder.mkdir(parents=True)
     former = os.umask(0o002)
@@ -115,11 +115,11 @@ def test_the_same_source_gives_the_same_wheel(wheel: Path, requirements: Path, b
         os.umask(former)
     parts = [[(each.filename, each.CRC) for each in zipfile.ZipFile(built).infolist()] for built in (wheel, again)]
     assert parts[0] == parts[1]
-    assert wheel.read_bytes() == again.read_bytes(), "the same files, and other times or modes"
+    assert wheel.read_bytes() == again.read_bytes(), "the contents match, but timestamps or modes differ"
 
 
 @pytest.mark.usefixtures("ebpf")
-def test_the_programs_of_a_wheel_load(wheel: Path, tmp_path: Path) -> None:
+def test_ebpf_programs_of_a_wheel_load(wheel: Path, tmp_path: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(tmp_path)
     done = run("-c", "import relevo; print(relevo.__file__)", PYTHONPATH=str(tmp_path))
@@ -130,7 +130,7 @@ def test_the_programs_of_a_wheel_load(wheel: Path, tmp_path: Path) -> None:
     assert "accepted by the verifier" in line
 
 
-def test_a_program_that_cannot_be_compiled_leaves_a_wheel_without_any(
+def test_ebpf_compile_error_produces_a_wheel_without_ebpf_programs(
     requirements: Path, backend: dict[str, str], tmp_path: Path
 ) -> None:
     made = source(tmp_path)

@@ -1,4 +1,4 @@
-"""Prints each gratuitous ARP that an interface carries for some seconds: garp.py INTERFACE SECONDS -> ADDRESS MAC a line."""
+"""Usage: garp.py INTERFACE SECONDS. Print "ADDRESS MAC" for each gratuitous ARP seen on the interface."""
 
 import socket
 import sys

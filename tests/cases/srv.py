@@ -1,4 +1,4 @@
-"""An echo server that says its name: srv.py NAME PORT."""
+"""Usage: srv.py NAME PORT. An echo server that prefixes each reply with its name."""
 
 import socketserver
 import sys

@@ -1,4 +1,4 @@
-"""A real browser inside a machine of the lab."""
+"""Run a real browser on a lab host."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ FLAGS = (
 def browser(
     cluster: Cluster, machine: Host, *, scripts: bool = True, dark: bool = False, language: str = "en"
 ) -> Iterator[Chrome]:
-    """Run Chromium on a machine; the test is skipped where there is none."""
+    """Run Chromium on a lab host. Skip the test if Chromium is not installed."""
     webdriver: Any = pytest.importorskip("selenium.webdriver")
     chromium, driver = program("chromium"), program("chromedriver")
     options = webdriver.ChromeOptions()
@@ -43,7 +43,7 @@ def browser(
     for flag in (*FLAGS, f"--lang={language}", f"--user-data-dir={profile}"):
         options.add_argument(flag)
     if os.geteuid() == 0:
-        options.add_argument("--no-sandbox")  # root cannot start it otherwise
+        options.add_argument("--no-sandbox")  # Chromium requires this flag when it runs as root
     options.add_experimental_option(
         "prefs", {"intl.accept_languages": language, "profile.managed_default_content_settings.javascript": 1 if scripts else 2}
     )

@@ -1,4 +1,4 @@
-"""Fixtures: the article's cluster, running on each stage."""
+"""Fixtures that run the two-node NAT example on each lab backend."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ Clusters = dict[tuple[str, str], Standing]
 
 
 def wait_until(condition: Callable[[], bool], limit_s: float, what: str) -> float:
-    """Wait for a condition of the outside world; return the seconds it took."""
+    """Poll until a condition is true; return the elapsed seconds."""
     begun = asked = time.monotonic()
     while not condition():
         answered = time.monotonic()
         assert answered - begun < limit_s, f"not within {limit_s} s: {what}"
-        time.sleep(min(0.2, max(0.01, 4 * (answered - asked))))  # what is dear to ask is asked less often
+        time.sleep(min(0.2, max(0.01, 4 * (answered - asked))))  # poll expensive conditions less often
         asked = time.monotonic()
     return time.monotonic() - begun
 
 
 def state_of(cluster: Cluster, director: Host) -> str:
-    """State of a director's only instance; empty before VRRP starts, which waits for the plane."""
+    """Return the state of a node's only instance. It is empty until VRRP starts, which waits for the data plane."""
     instances = cluster.snapshot(director).director.instances
     return instances[0].state if instances else ""
 
@@ -43,12 +43,12 @@ def wait_for_state(cluster: Cluster, director: Host, state: str, limit_s: float 
 
 
 def wait_for_log(cluster: Cluster, director: Host, text: str, limit_s: float = 10.0) -> None:
-    """Wait for a line of the log. The supervisor writes it after a worker did what the line says."""
+    """Wait for a log line. The supervisor writes it after the worker has performed the logged action."""
     wait_until(lambda: text in cluster.log_text(director), limit_s, f"{director.name} logs: {text}")
 
 
 def on_proxy(folder: Path) -> tuple[str, ...]:
-    """Copies of the article's files with the proxy plane."""
+    """Write copies of the example's files that use the proxy data plane."""
     written = []
     for file in map(Path, FILES):
         changed = folder / file.name
@@ -58,7 +58,7 @@ def on_proxy(folder: Path) -> tuple[str, ...]:
 
 
 def run_all(cluster: Cluster) -> Cluster:
-    """Start everything that does not run, and wait for the first director to be master."""
+    """Start all servers and directors that are not running, and wait until the first director is master."""
     if not cluster.all_running():
         cluster.start_servers()
     for director in cluster.topology.directors:
@@ -71,14 +71,14 @@ def run_all(cluster: Cluster) -> Cluster:
 
 
 def on(*told: str) -> pytest.MarkDecorator:
-    """Run a test on these stages; in ``make proof`` on both."""
+    """Run a test on the given lab backends, or on both under ``make proof``."""
     some = [pytest.param(name, marks=() if name in told else pytest.mark.full) for name in ("namespaces", "loopback")]
     return pytest.mark.parametrize("stage_name", some, indirect=True)
 
 
 @pytest.fixture(params=["namespaces", "loopback"])
 def stage_name(request: pytest.FixtureRequest) -> str:
-    """Both stages; namespaces only where they can be made."""
+    """Both lab backends; the namespaces backend is skipped if it is unavailable."""
     if request.param == "namespaces":
         request.getfixturevalue("namespaces")
     return str(request.param)
@@ -86,7 +86,7 @@ def stage_name(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture(scope="session")
 def standing() -> Iterator[Clusters]:
-    """The clusters that stand, by stage and data plane."""
+    """The shared clusters, keyed by lab backend and data plane."""
     made: Clusters = {}
     yield made
     for each in made.values():
@@ -95,7 +95,7 @@ def standing() -> Iterator[Clusters]:
 
 @contextlib.contextmanager
 def borrowed(standing: Clusters, stage: str, files: tuple[str, ...], speed_up: float) -> Iterator[Cluster]:
-    """Lend a standing cluster to a test. One that cannot be put back is given up."""
+    """Provide a shared cluster to a test. The cluster is discarded if it cannot be reset afterwards."""
     key = stage, registry.choose(compile_file(files[0]).configuration).name
     if key not in standing:
         standing[key] = Standing(stage)
@@ -108,14 +108,14 @@ def borrowed(standing: Clusters, stage: str, files: tuple[str, ...], speed_up: f
 
 @pytest.fixture
 def cluster(stage_name: str, standing: Clusters) -> Iterator[Cluster]:
-    """The article's cluster, with the first director as master."""
+    """The two-node NAT example, with the first director as master."""
     with borrowed(standing, stage_name, FILES, 20.0) as lent:
         yield run_all(lent)
 
 
 @pytest.fixture
 def article(namespaces: None, standing: Clusters) -> Iterator[Article]:
-    """Runs the article's cluster in namespaces with other files, once a test."""
+    """A function that runs the two-node NAT example in namespaces with the given files. Call it once per test."""
     with contextlib.ExitStack() as lent:
 
         def run(files: tuple[str, ...] = FILES, speed_up: float = 20.0) -> Cluster:

@@ -1,4 +1,4 @@
-"""What may go wrong on the article's pair: each situation lasts as long as its ``with`` block."""
+"""Failure scenarios for the two-node NAT example. Each failure lasts for the duration of its ``with`` block."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ KEY = "a key of thirty-two bytes or so."
 
 
 class Scene(NamedTuple):
-    """The cluster; the first director is the one that is looked at."""
+    """The cluster under test. Tests observe its first director."""
 
     cluster: Cluster
     folder: Path
@@ -40,7 +40,7 @@ class Scene(NamedTuple):
 
     @contextmanager
     def rewritten(self, on: int, change: Callable[[str], str]) -> Iterator[None]:
-        """Change the file of a director for a while: the one that it runs with, and the one that it is started with."""
+        """Temporarily change a director's configuration, in both the file in use and the file that it is started from."""
         director = self.directors[on]
         files = {file: file.read_text() for file in (Path(director.file), self.cluster.folder / f"{director.name}.conf")}
         for file, text in files.items():
@@ -53,7 +53,7 @@ class Scene(NamedTuple):
 
     @contextmanager
     def added(self, *, on_top: str = "", global_defs: str = "", instance: str = "", server: str = "") -> Iterator[None]:
-        """Add lines to blocks of the first director's file for a while; ``on_top`` is outside of all."""
+        """Temporarily add lines to blocks of the first director's configuration. ``on_top`` is added at the top level."""
         places = {"global_defs {": global_defs, "vrrp_instance VI_1 {": instance, "real_server 192.168.6.4 80 {": server}
 
         def change(text: str) -> str:
@@ -66,13 +66,13 @@ class Scene(NamedTuple):
 
     @contextmanager
     def served(self, services: str) -> Iterator[None]:
-        """Add services to both files for a while."""
+        """Temporarily add virtual servers to both configurations."""
         with self.rewritten(1, lambda text: text + services), self.rewritten(0, lambda text: text + services):
             yield
 
     @contextmanager
     def done(self, host: Host, command: str, undo: str) -> Iterator[None]:
-        """Change a machine by a command of the shell for a while."""
+        """Run a shell command on a host, and run ``undo`` afterwards."""
         with self.cluster.stage.inside(host):
             subprocess.run(command, shell=True, check=True, env={"PATH": PATH})
         try:
@@ -83,7 +83,7 @@ class Scene(NamedTuple):
 
     @contextmanager
     def without(self, *servers: str) -> Iterator[None]:
-        """Stop the first service of machines."""
+        """Temporarily stop the first service of the named hosts."""
         chosen = [host for host in self.cluster.topology.hosts() if host.name in servers]
         for host in chosen:
             self.cluster.stop_service(host, host.services[0])
@@ -101,7 +101,7 @@ def backup_dead(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def plane_hangs(scene: Scene) -> Iterator[None]:
-    """The process that forwards stands still."""
+    """Stop the proxy process with SIGSTOP."""
     with scene.rewritten(0, lambda text: text.replace("data_plane ebpf", "data_plane proxy")):
         scene.cluster.stop_director(scene.directors[0])
         scene.cluster.start_director(scene.directors[0])
@@ -122,7 +122,7 @@ def mail_stuck(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def backup_without_connections(scene: Scene) -> Iterator[None]:
-    """The other director has another key, and is master."""
+    """Give the second director a different sync key, and make it master."""
     (scene.folder / "sync-1.key").write_text(KEY[::-1])
     scene.cluster.stop_director(scene.directors[1])
     scene.cluster.start_director(scene.directors[1])
@@ -136,7 +136,7 @@ def backup_without_connections(scene: Scene) -> Iterator[None]:
 
 @contextmanager
 def certificate_ends(scene: Scene) -> Iterator[None]:
-    """A server speaks TLS, and its certificate has five days of ninety left."""
+    """Add a TLS server whose 90-day certificate expires in five days."""
     server = next(host for host in scene.cluster.topology.servers if host.name == "web-4")
     certificate, key = self_signed(scene.folder, "shop.example", begins_s=-85 * DAY, ends_s=5 * DAY)
     argv = [program("openssl"), "s_server", "-accept", "443", "-key", key, "-cert", certificate, "-www", "-quiet"]
@@ -170,14 +170,14 @@ def adverts_lost_one_way(scene: Scene) -> AbstractContextManager[None]:
 
 @contextmanager
 def printer_has(scene: Scene, address: str) -> Iterator[None]:
-    """Another host has an address, and announces it once."""
+    """Add an address to another host, which sends one gratuitous ARP for it."""
     printer = next(host for host in scene.cluster.topology.servers if host.name == "web-5")
     with scene.done(printer, f"ip address add {address}/32 dev eth0", f"ip address del {address}/32 dev eth0"):
         with scene.cluster.stage.inside(printer), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as sock:
             sock.bind(("eth0", ETHERTYPE))
             sock.send(gratuitous_arp(sock.getsockname()[4], address))
         yield
-    # The other director has believed it, and would send there for up to a minute: this one is silent to it meanwhile.
+    # The second director has cached the wrong MAC address, and could not reach the first director for up to a minute.
     with scene.done(scene.directors[1], "true", "ip neighbour flush all"):
         pass
 
@@ -197,7 +197,7 @@ def tracking(scene: Scene, command: str) -> AbstractContextManager[None]:
 
 
 class Refusing(socketserver.StreamRequestHandler):
-    """A mail server that relays for nobody; at port 8080, a web server that takes no request."""
+    """An SMTP server that rejects every recipient; on port 8080, an HTTP server that rejects every request."""
 
     def handle(self) -> None:
         if self.request.getsockname()[1] == 8080:
@@ -219,7 +219,7 @@ def alerts_refused(scene: Scene, port: int, lines: str) -> Iterator[None]:
         scene.relevo("alert", "test", "--timeout", "5")
         yield
         server.shutdown()
-    scene.relevo("alert", "test", "--timeout", "5")  # one that is accepted
+    scene.relevo("alert", "test", "--timeout", "5")  # this alert is delivered
 
 
 def disk_full(scene: Scene) -> AbstractContextManager[None]:
@@ -230,7 +230,7 @@ def disk_full(scene: Scene) -> AbstractContextManager[None]:
 
 @contextmanager
 def flapping(scene: Scene) -> Iterator[None]:
-    """A tracked file says FAULT and takes it back, ten times a second."""
+    """Toggle a tracked file between FAULT and normal ten times a second."""
     file = scene.folder / "tracked"
     loop = f"while :; do echo 1 >{file}; sleep 0.05; echo 0 >{file}; sleep 0.05; done"
     with scene.added(on_top=f"track_file f {{\n file {file}\n}}", instance="track_file {\n f weight 0\n}"):
@@ -251,45 +251,45 @@ def service_at(port: int, *servers: str) -> str:
 
 
 class Situation(NamedTuple):
-    """How it comes about, its condition, the alert of Prometheus, and what the other director can know of it."""
+    """A failure: its setup, the expected problem kind and Prometheus alert, and how the peer observes it."""
 
     make: Callable[[Scene], AbstractContextManager[None]]
     kind: Kind | None
     alert: str = "RelevoProblem"
-    other: str = "hears it"
+    other: str = "reports it"
 
 
 SITUATIONS: dict[str, Situation] = {
     "healthy": Situation(lambda scene: scene.without(), None, ""),
-    "backup dead": Situation(backup_dead, Kind.DIRECTOR_SILENT, "RelevoNotRedundant", "is dead"),
-    "both masters": Situation(
+    "backup dead": Situation(backup_dead, Kind.DIRECTOR_SILENT, "RelevoNotRedundant", "is stopped"),
+    "split brain": Situation(
         lambda scene: scene.rewritten(1, lambda text: text.replace("virtual_router_id 51", "virtual_router_id 52")),
         Kind.TWO_MASTERS,
         "RelevoTwoMasters",
     ),
-    "master without plane": Situation(plane_hangs, Kind.PLANE_FAILED, "RelevoPlaneFails"),
+    "data plane hangs": Situation(plane_hangs, Kind.PLANE_FAILED, "RelevoPlaneFails"),
     "sorry server": Situation(
         lambda scene: scene.without("web-4", "web-5"),
         Kind.SERVICE_ON_SORRY_SERVER,
         "RelevoServiceDown",
     ),
-    "half of the servers": Situation(lambda scene: scene.without("web-4"), Kind.SERVERS_DOWN, "RelevoServersDown"),
+    "half of the servers down": Situation(lambda scene: scene.without("web-4"), Kind.SERVERS_DOWN, "RelevoServersDown"),
     "mail stuck": Situation(mail_stuck, Kind.ALERTS_STUCK, "RelevoAlertsWait"),
     "reload refused": Situation(
         lambda scene: scene.rewritten(0, lambda text: text + "\nvirtual_server 192.168.6.240 {"),
         Kind.RELOAD_REFUSED,
         "RelevoReloadRefused",
     ),
-    "other configuration": Situation(
+    "configurations differ": Situation(
         lambda scene: scene.rewritten(1, lambda text: text.replace("weight 2", "weight 3")),
         Kind.DIRECTORS_DIFFER,
     ),
     "connections missing": Situation(backup_without_connections, Kind.SYNC_INCOMPLETE, "RelevoNotRedundant"),
-    "certificate ends": Situation(certificate_ends, Kind.CERTIFICATE_ENDS, "RelevoCertificateEnds"),
-    "nothing configured": Situation(lambda scene: scene.rewritten(0, only_web), Kind.NOTHING_CONFIGURED, other="misses it"),
+    "certificate expires": Situation(certificate_ends, Kind.CERTIFICATE_ENDS, "RelevoCertificateEnds"),
+    "nothing configured": Situation(lambda scene: scene.rewritten(0, only_web), Kind.NOTHING_CONFIGURED, other="loses contact"),
     "adverts lost one way": Situation(adverts_lost_one_way, Kind.ADVERTS_CUT),
-    "printer has the address": Situation(lambda scene: printer_has(scene, "192.168.6.240"), Kind.TWO_MASTERS, "RelevoTwoMasters"),
-    "clone of the node": Situation(lambda scene: printer_has(scene, scene.directors[0].address), Kind.ADDRESS_TAKEN),
+    "VIP conflict": Situation(lambda scene: printer_has(scene, "192.168.6.240"), Kind.TWO_MASTERS, "RelevoTwoMasters"),
+    "node address conflict": Situation(lambda scene: printer_has(scene, scene.directors[0].address), Kind.ADDRESS_TAKEN),
     "notify_master fails": Situation(notify_master_fails, Kind.NOTIFY_FAILED),
     "check never runs": Situation(lambda scene: tracking(scene, "/usr/bin/no-such-killall"), Kind.CHECK_NOT_RUN),
     "weighted check fails": Situation(lambda scene: tracking(scene, "/bin/false"), Kind.TRACKER_FAILS),
@@ -298,25 +298,25 @@ SITUATIONS: dict[str, Situation] = {
     ),
     "mails refused": Situation(lambda scene: alerts_refused(scene, 2525, "smtp_server 127.0.0.1 2525"), Kind.ALERTS_LOST),
     "webhook refused": Situation(lambda scene: alerts_refused(scene, 8080, "webhook http://127.0.0.1:8080/"), Kind.ALERTS_LOST),
-    "web port taken": Situation(
+    "web port in use": Situation(
         lambda scene: scene.rewritten(0, lambda text: text.replace("web {", "web {\nlisten 127.0.0.1 9090")), Kind.WEB_FAILS
     ),
     "disk full": Situation(disk_full, Kind.STATE_NOT_KEPT),
-    "pipe cannot be made": Situation(lambda scene: scene.added(global_defs="notify_fifo /no/events"), Kind.PIPE_FAILS),
+    "FIFO cannot be created": Situation(lambda scene: scene.added(global_defs="notify_fifo /no/events"), Kind.PIPE_FAILS),
     "route refused": Situation(
         lambda scene: scene.added(instance="virtual_routes {\n10.9.0.0/16 via 10.1.1.1 dev eth0 no_track\n}"), Kind.KERNEL_REFUSES
     ),
     "interface missing": Situation(
         lambda scene: scene.added(global_defs="dynamic_interfaces", instance="track_interface {\neth9\n}"),
         Kind.INSTANCE_FAULT,
-        "RelevoNoMaster",  # this Prometheus sees the first director alone
+        "RelevoNoMaster",  # this Prometheus scrapes only the first director
     ),
     "flapping": Situation(flapping, Kind.FLAPPING),
     "source unusable": Situation(
         lambda scene: scene.served(service_at(81, "192.168.6.4 80").replace("TCP\n", "TCP\ndiscover file /no/servers\n", 1)),
         Kind.SOURCE_UNUSABLE,
     ),
-    "odd reload time": Situation(odd_reload_time, Kind.NOT_IN_FORCE),
+    "invalid reload time": Situation(odd_reload_time, Kind.NOT_IN_FORCE),
     "service down": Situation(
         lambda scene: scene.served(service_at(82, "192.168.6.4 82")), Kind.SERVICE_DOWN, "RelevoServiceDown"
     ),
@@ -324,17 +324,17 @@ SITUATIONS: dict[str, Situation] = {
     "no key for directors": Situation(
         lambda scene: scene.rewritten(0, lambda text: text.replace("directors.key", "no.key")),
         Kind.NOT_IN_FORCE,
-        other="misses it",
+        other="loses contact",
     ),
 }
 
 
 @contextmanager
 def one_host_and_four_others(scene: Scene) -> Iterator[None]:
-    """Five hundred services lack the same host, and four other things are wrong."""
+    """Stop a host that 500 virtual servers use, and cause four unrelated problems."""
     services = "".join(service_at(port, "192.168.6.4 80", "192.168.6.5 80") for port in range(1000, 1499))
     with ExitStack() as wrong:
-        wrong.enter_context(scene.served(services))  # the article's own is the five hundredth
+        wrong.enter_context(scene.served(services))  # the example's own virtual server is the 500th
         wrong.enter_context(scene.added(global_defs="notify_fifo /no/events", server="MISC_CHECK {\nmisc_path /no/check\n}"))
         wrong.enter_context(tracking(scene, "/bin/false"))
         wrong.enter_context(mail_stuck(scene))

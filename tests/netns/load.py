@@ -1,4 +1,4 @@
-"""wrk as a load: requests without end, each on a connection of its own, at a pace that leaves processors to other tests."""
+"""Continuous HTTP load from wrk: one connection per request, throttled to leave CPU time for other tests."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from relevo.lab.cluster import Cluster
 from relevo.model import Endpoint
 
 PACE = str(Path(__file__).with_suffix(".lua"))
-LONGEST = "1h"  # it is told to end
+LONGEST = "1h"  # ``finish`` stops it earlier
 _numbers = itertools.count(1)
 
 
 class Load:
-    """wrk while it runs at the client of ``cluster``."""
+    """A wrk process that runs on the client of ``cluster``."""
 
     def __init__(self, cluster: Cluster, service: Endpoint, connections: int = 20) -> None:
         wrk = shutil.which("wrk")
@@ -32,9 +32,9 @@ class Load:
         cluster.run_in(cluster.topology.client, self._key, argv, self._said)
 
     def finish(self) -> int:
-        """End it; return the number of requests, none of which failed."""
-        assert self._cluster.running(self._key), f"wrk has ended too early: {self._said.read_text()}"
-        self._cluster.end(self._key, signal.SIGINT)  # it prints its results
+        """Stop wrk, assert that no request failed, and return the number of requests."""
+        assert self._cluster.running(self._key), f"wrk exited early: {self._said.read_text()}"
+        self._cluster.end(self._key, signal.SIGINT)  # wrk prints its results on SIGINT
         said = self._said.read_text()
         assert "Non-2xx" not in said, said
         assert "Socket errors" not in said or ("connect 0" in said and "timeout 0" in said), said

@@ -1,6 +1,7 @@
-"""``relevo run`` with an intruder in every process: each tries everything at once when it has given up its privileges.
+"""``relevo run``, with every process making all sandbox escape attempts as soon as it has dropped its privileges.
 
-The lines go to standard error. The environment names the folder of ``tests.sandbox_escape_attempts.files_in`` and the victim.
+Results go to standard error. Environment variables give the directory of ``tests.sandbox_escape_attempts.files_in`` and the PID
+of the target process.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def intrude(role: Role) -> None:
 
 
 def before(owner: Any, name: str, role: Role) -> None:
-    """Let the intruder in before ``owner.name`` is called."""
+    """Patch ``owner.name`` to make the escape attempts before it runs."""
     real = getattr(owner, name)
 
     def intruded(*arguments: Any, **named: Any) -> Any:
@@ -41,7 +42,7 @@ def before(owner: Any, name: str, role: Role) -> None:
 
 
 def intrude_everywhere() -> None:
-    """Only the daemon imports its workers."""
+    """Patch the workers. They are imported here because only the daemon process imports them."""
     from relevo.daemon.balancer.worker import BalancerWorker
     from relevo.daemon.mail.worker import Mailer
     from relevo.daemon.vrrp.worker import DirectorWorker

@@ -1,7 +1,7 @@
-"""Clusters of the article that stand while many tests use them, one for each stage and data plane.
+"""Clusters of the two-node NAT example that many tests share, one for each lab backend and data plane.
 
-The machines, their network and the servers stay. Every test gets new daemons, without the logs, files, mails and connections of
-the last one; the eBPF programs, whose loading costs more processor time than most tests, are adopted.
+The hosts, their network and the servers persist. Each test gets new daemons, without the logs, files, emails and connections of
+the previous test. The eBPF programs are reused, because loading them takes more CPU time than most tests.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples" / "two-node-nat"
 FILES = (str(EXAMPLES / "master.conf"), str(EXAMPLES / "backup.conf"))
 NETWORK = "ip -o link; ip -4 -o address; ip -4 route show table all; ip rule; nft list ruleset 2>/dev/null; true"
 LEFT = "valid_lft"
-"""What follows this word in a line of ``NETWORK`` differs from one moment to the next."""
+"""In the output of ``NETWORK``, the rest of a line after this word changes over time."""
 
 
 def build(stage: Stage, files: tuple[str, ...] = FILES, speed_up: float = 20.0) -> Cluster:
@@ -32,7 +32,7 @@ def build(stage: Stage, files: tuple[str, ...] = FILES, speed_up: float = 20.0) 
 
 
 class Standing:
-    """A cluster on one stage."""
+    """A shared cluster on one lab backend."""
 
     def __init__(self, stage: str) -> None:
         self.cluster = build(Loopback("as asked") if stage == "loopback" else Namespaces())
@@ -40,16 +40,16 @@ class Standing:
         self._network = self._look()
 
     def use(self, files: tuple[str, ...], speed_up: float) -> Cluster:
-        """Return the cluster with these files for its directors, which do not run yet."""
+        """Assign these configuration files to the directors, which are not running yet, and return the cluster."""
         self.cluster.speed_up = speed_up
         for director, file in zip(self.cluster.topology.directors, files, strict=True):
             director.file, director.configuration = file, compile_file(file).configuration
         return self.cluster
 
     def put_back(self) -> bool:
-        """End the daemons and remove what they left; return whether the machines are as they were before."""
+        """Stop the daemons and remove their files; return whether the hosts are back in their initial state."""
         topology = self.cluster.topology
-        for director in reversed(topology.directors):  # the master last: nobody takes over from it
+        for director in reversed(topology.directors):  # stop the master last, to avoid a takeover
             with contextlib.suppress(ControlError):
                 ask(self.cluster.run_dir(director), schema.Connections(drop=True), 5.0)
                 self._empty_lists(director)
@@ -59,7 +59,7 @@ class Standing:
         return self.cluster.all_running() == servers and self._look() == self._network
 
     def _empty_lists(self, director: Host) -> None:
-        """Denied prefixes stay in the adopted maps, and those that the API's fuzzer makes up may have the client in them."""
+        """Clear the access lists. They persist in the reused maps, and prefixes from the API fuzzer may match the client."""
         run_dir = self.cluster.run_dir(director)
         if listed := ask(run_dir, schema.Access(limit=100_000), 5.0).first:
             ask(run_dir, schema.Access(forget=[listing.prefix for listing in listed]), 5.0)
@@ -72,7 +72,7 @@ class Standing:
             inbox.unlink()
 
     def _look(self) -> list[str]:
-        """Return interfaces, addresses, routes and rules of every machine, without what changes by itself."""
+        """Return the interfaces, addresses, routes and rules of every host, without values that change over time."""
         environment = os.environ | {"PATH": os.environ.get("PATH", "") + ":/usr/sbin:/sbin"}
         found = []
         for host in self.cluster.topology.hosts():

@@ -1,4 +1,4 @@
-"""Another host of the LAN uses a virtual address: the master says who, and the neighbours come back to it."""
+"""Another host on the LAN claims a VIP: the master logs that host's MAC address and corrects the neighbour caches."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ FORGED = bytes.fromhex("02c0ffee0001")
 
 
 def neighbour(cluster: Cluster, address: str = ADDRESS) -> str:
-    """The hardware address that the client sends to."""
+    """Return the MAC address in the client's neighbour cache."""
     with cluster.stage.inside(cluster.topology.client):
         shown = subprocess.run([program("ip"), "neigh", "show", address], check=True, capture_output=True, text=True).stdout
     return shown.partition("lladdr ")[2].partition(" ")[0]
 
 
-def test_a_forged_owner_is_named_and_does_not_keep_the_address(article: Article) -> None:
+def test_ipv4_vip_conflict_is_logged_and_the_vip_is_defended(article: Article) -> None:
     cluster = article(speed_up=20.0)
     master, backup = cluster.topology.directors
     client = Client(cluster.stage, cluster.topology.client)
-    wait_until(lambda: bool(client.who(web(cluster))), 10, "the service answers")
+    wait_until(lambda: bool(client.who(web(cluster))), 10, "the service responds")
     owner = neighbour(cluster)
     with cluster.stage.inside(cluster.topology.servers[0]), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
 
@@ -44,7 +44,7 @@ def test_a_forged_owner_is_named_and_does_not_keep_the_address(article: Article)
             sock.sendto(gratuitous_arp(FORGED, ADDRESS), (cluster.topology.servers[0].interface, ETHERTYPE))
             return neighbour(cluster) == FORGED.hex(":")
 
-        wait_until(forged, 10, "the client believes it")
+        wait_until(forged, 10, "the client caches the forged MAC address")
     wait_for_log(cluster, master, f"(VI_1) {FORGED.hex(':')} uses {ADDRESS} too")
     wait_until(lambda: neighbour(cluster) == owner, 20, "the client sends to the master again")
     assert client.who(web(cluster))
@@ -52,11 +52,11 @@ def test_a_forged_owner_is_named_and_does_not_keep_the_address(article: Article)
     wait_until(
         lambda: cluster.snapshot(backup).director.instances[0].master_hardware_address == owner,
         20,
-        "the backup knows the master again, whose announcement it cannot tell from a forged one",
+        "the backup relearns the master's MAC address (it cannot distinguish the master's gratuitous ARP from a forged one)",
     )
 
 
-def test_a_forged_owner_of_an_ipv6_address_is_named_too() -> None:
+def test_ipv6_vip_conflict_is_logged_and_the_vip_is_defended() -> None:
     pair = Pair(("relevo", "relevo"), version=3, interval=0.1, ipv6=True)
     try:
         cluster, (high, low), address = pair.cluster, pair.nodes, VIPS6[1]
@@ -66,7 +66,7 @@ def test_a_forged_owner_of_an_ipv6_address_is_named_too() -> None:
         pair.wait_for_master(high, 15, low)
         with cluster.stage.inside(pair.client), socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
             sock.sendto(b"who has it?", (address, 9))
-        wait_until(lambda: bool(neighbour(cluster, address)), 10, "the client knows the master")
+        wait_until(lambda: bool(neighbour(cluster, address)), 10, "the client has resolved the VIP")
         owner = neighbour(cluster, address)
         with cluster.stage.inside(low.host), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
 
@@ -74,7 +74,7 @@ def test_a_forged_owner_of_an_ipv6_address_is_named_too() -> None:
                 sock.sendto(ndp.neighbour_advertisement(FORGED, address), ("eth0", ndp.ETHERTYPE))
                 return neighbour(cluster, address) == FORGED.hex(":")
 
-            wait_until(forged, 10, "the client believes it")
+            wait_until(forged, 10, "the client caches the forged MAC address")
         wait_for_log(cluster, high.host, f"(VI_1) {FORGED.hex(':')} uses {address} too")
         wait_until(lambda: neighbour(cluster, address) == owner, 20, "the client sends to the master again")
     finally:
@@ -82,7 +82,7 @@ def test_a_forged_owner_of_an_ipv6_address_is_named_too() -> None:
 
 
 @pytest.mark.usefixtures("lone_host")
-def test_who_advertises_an_address_is_heard_whatever_address_he_speaks_from() -> None:
+def test_neighbour_advertisement_is_received_from_any_source_address() -> None:
     listener = ClaimListener(ipv6=True)
     listener.listen_for(["fd00::9"])
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
@@ -91,6 +91,6 @@ def test_who_advertises_an_address_is_heard_whatever_address_he_speaks_from() ->
             frame = Ether(src=FORGED.hex(":"), dst="33:33:00:00:00:01") / IPv6(src="fe80::7", dst="ff02::1", hlim=255) / said
             sock.sendto(bytes(frame), ("eth1", ndp.ETHERTYPE))
     heard: list[tuple[str, Claim]] = []
-    wait_until(lambda: bool(heard.extend(listener.receive()) or heard), 10, "the advertisement is heard")
+    wait_until(lambda: bool(heard.extend(listener.receive()) or heard), 10, "the advertisement is received")
     assert heard == [("eth0", Claim(FORGED, "fd00::9", gratuitous=True))]
     listener.close()

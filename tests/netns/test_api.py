@@ -1,4 +1,4 @@
-"""The HTTP API of a running director: every operation with made-up arguments, and what listens where."""
+"""The HTTP API of a running node: every operation with generated arguments, and the listening sockets."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ expected-statuses = ["400", "401", "403", "404", "405", "406", "409", "413", "41
 include-path = "/api/v1/trace"
 checks.positive_data_acceptance.expected-statuses = ["2xx", "400", "409"]
 """
-"""What Schemathesis takes for a refusal, and 413: a list that is too long is refused by its bytes, before it is read.
+"""The statuses that Schemathesis accepts as a rejection, plus 413: an oversized list is rejected by length before it is parsed.
 
-And what a document cannot say of arguments in a query: that both addresses are of the same IP version.
+The trace rule covers a constraint on query parameters that OpenAPI cannot express: both addresses must be of the same family.
 """
 
 
 def listeners(cluster: Cluster, machine: Host) -> set[str]:
-    """Local addresses that programs of Relevo listen at."""
+    """Return the local addresses on which Relevo processes listen."""
     with cluster.stage.inside(machine):
         shown = subprocess.run([program("ss"), "-Hltunp"], check=True, capture_output=True, text=True).stdout
     return {line.split()[4] for line in shown.splitlines() if "relevo" in line}
@@ -54,7 +54,7 @@ def worker(cluster: Cluster, role: str) -> int:
     return next(each.pid for each in cluster.snapshot(cluster.topology.directors[0]).workers if each.role == role)
 
 
-def test_nothing_listens_but_the_control_socket_unless_asked(article: Article) -> None:
+def test_only_the_control_socket_listens_by_default(article: Article) -> None:
     cluster = article()
     master = cluster.topology.directors[0]
     assert listeners(cluster, master) == set()
@@ -62,9 +62,9 @@ def test_nothing_listens_but_the_control_socket_unless_asked(article: Article) -
     assert [(path.name, path.stat().st_mode & 0o777) for path in sockets] == [("control.sock", 0o600)]
 
 
-def test_the_api_keeps_to_its_document(article: Article, tmp_path: Path) -> None:
+def test_api_conforms_to_its_openapi_document(article: Article, tmp_path: Path) -> None:
     argv = [str(Path(sys.executable).with_name("schemathesis")), "run", f"{HERE}/api/v1/openapi.json", "--no-color"]
-    argv += ["--exclude-path", BASE + STREAM.path]  # it has no end
+    argv += ["--exclude-path", BASE + STREAM.path]  # the stream never ends
     argv += ["--header", "Authorization: Bearer change it", "--max-examples", str(sized(8, 20)), "--request-timeout", "60"]
     argv += ["--phases", sized("fuzzing", "examples,coverage,fuzzing,stateful")]
     (tmp_path / "schemathesis.toml").write_text(RULES)
@@ -75,7 +75,7 @@ def test_the_api_keeps_to_its_document(article: Article, tmp_path: Path) -> None
     assert "Traceback" not in cluster.log_text(cluster.topology.directors[0])
 
 
-def test_statuses_say_what_a_script_has_to_do(article: Article, tmp_path: Path) -> None:
+def test_http_status_codes_distinguish_unchanged_unknown_invalid_and_conflict(article: Article, tmp_path: Path) -> None:
     cluster = article(with_web(tmp_path))
 
     def answer(machine: Host, path: str, body: object = None, **headers: str) -> tuple[HTTPResponse, bytes]:
@@ -101,29 +101,29 @@ def test_statuses_say_what_a_script_has_to_do(article: Article, tmp_path: Path) 
     master, backup = cluster.topology.directors
     status, tag = asked(master, "/servers")
     before = taken_at(master)
-    wait_until(lambda: taken_at(master) > before, 10, "the next state is taken")
-    assert (status, asked(master, "/servers", If_None_Match=tag)) == (200, (304, tag)), "nothing has happened"
+    wait_until(lambda: taken_at(master) > before, 10, "a new snapshot is taken")
+    assert (status, asked(master, "/servers", If_None_Match=tag)) == (200, (304, tag)), "the state has not changed"
     assert asked(master, "/status?name=nobody")[0] == 404
     assert asked(master, "/failover", {"instance": "VI_9"})[0] == 404
     assert asked(master, "/server", {"service": "all", "server": "10.9.9.9", "mode": "drain"})[0] == 404
     assert asked(master, "/server", {"service": "all", "server": "192.168.6.4", "mode": "weight"})[0] == 400
-    assert asked(backup, "/failover", {"instance": "VI_1"})[0] == 409, "it is not master there"
+    assert asked(backup, "/failover", {"instance": "VI_1"})[0] == 409, "the backup cannot start a failover"
 
 
-def test_a_web_worker_that_hangs_or_dies_stops_nothing_else(article: Article, tmp_path: Path) -> None:
+def test_hung_or_killed_web_process_does_not_affect_other_processes(article: Article, tmp_path: Path) -> None:
     cluster = article(with_web(tmp_path))
     master = cluster.topology.directors[0]
     hung = worker(cluster, "web")
     os.kill(hung, signal.SIGSTOP)
     assert ask(cluster.run_dir(master), schema.Status(), 2.0).director.instances[0].state == "MASTER"
     os.kill(hung, signal.SIGKILL)
-    wait_until(lambda: worker(cluster, "web") != hung, 10, "another web worker")
+    wait_until(lambda: worker(cluster, "web") != hung, 10, "the web process is restarted")
     with cluster.stage.inside(master), urllib.request.urlopen(f"{HERE}/api/v1/status", timeout=20) as answer:
         assert msgspec.json.decode(answer.read(), type=Snapshot).router_id == "LVS_EXAMPLE_01"
     assert state_of(cluster, master) == "MASTER"
 
 
-def test_who_can_be_reached_from_elsewhere_speaks_tls_and_wants_a_token(article: Article, tmp_path: Path) -> None:
+def test_non_loopback_listener_uses_tls_and_requires_a_token(article: Article, tmp_path: Path) -> None:
     certificate = tmp_path / "certificate.pem"
     subject = ["-subj", "/CN=lb", "-addext", "subjectAltName=IP:192.168.6.251", "-days", "2"]
     made = [
@@ -159,7 +159,7 @@ def test_who_can_be_reached_from_elsewhere_speaks_tls_and_wants_a_token(article:
         assert connection.getresponse().status == 200
 
 
-def test_a_reload_disturbs_no_client_unless_the_tokens_are_others(article: Article, tmp_path: Path) -> None:
+def test_reload_keeps_http_connections_unless_the_tokens_change(article: Article, tmp_path: Path) -> None:
     cluster = article(with_web(tmp_path))
     master = cluster.topology.directors[0]
 
@@ -177,7 +177,7 @@ def test_a_reload_disturbs_no_client_unless_the_tokens_are_others(article: Artic
     assert worker(cluster, "web") == first
     (tmp_path / "token").write_text("changed\n")
     assert reload(connection, "change it") == 200
-    wait_until(lambda: worker(cluster, "web") != first, 10, "a worker with the new token")
+    wait_until(lambda: worker(cluster, "web") != first, 10, "the web process is restarted with the new token")
     with cluster.stage.inside(master):
         renewed = HTTPConnection(HERE[7:], timeout=20)
         renewed.connect()
@@ -189,7 +189,7 @@ def test_a_reload_disturbs_no_client_unless_the_tokens_are_others(article: Artic
 
 
 class UnixConnection(HTTPConnection):
-    """A client of HTTP over a Unix socket."""
+    """An HTTP client for a Unix socket."""
 
     def __init__(self, path: Path) -> None:
         super().__init__("here", timeout=10)

@@ -1,4 +1,4 @@
-"""Directors that share a key: hand-over without loss, preemption that waits for connections, refused messages."""
+"""Connection sync with a shared key: lossless planned failover, preemption after sync, and rejected messages."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ KEY = "a key of thirty-two bytes or so."
 
 
 def files(folder: Path, keys: tuple[str, str] = (KEY, KEY), *, unicast: bool = False) -> tuple[str, ...]:
-    """Write the article's files for the ebpf plane, with a key each and ``preempt_when_synced``."""
+    """Write the example's files for the ebpf data plane, each with a sync key and ``preempt_when_synced``."""
     written = []
     for file, key, other in zip(map(Path, FILES), keys, ("192.168.6.250", "192.168.6.251"), strict=True):
         secret = folder / f"{file.stem}.key"
@@ -62,16 +62,16 @@ def cluster(ebpf: None, article: Article, tmp_path: Path) -> Cluster:
 
 
 def hold(cluster: Cluster) -> list[socket.socket]:
-    """Open connections of the client once the service answers: right after a takeover it may not."""
+    """Open client connections once the service responds, which it may not do immediately after a takeover."""
     client = Client(cluster.stage, cluster.topology.client)
-    wait_until(lambda: bool(client.who(WEB)), 10, "the service answers")
+    wait_until(lambda: bool(client.who(WEB)), 10, "the service responds")
     held = client.hold(WEB, HELD)
     assert len(held) == HELD
     return held
 
 
 @pytest.mark.parametrize("unicast", [False, True], ids=["multicast", "unicast"])
-def test_a_planned_hand_over_loses_nothing(ebpf: None, article: Article, unicast: bool, tmp_path: Path) -> None:
+def test_planned_failover_loses_no_connection(ebpf: None, article: Article, unicast: bool, tmp_path: Path) -> None:
     cluster = article(files(tmp_path, unicast=unicast), speed_up=1.0)
     first, second = cluster.topology.directors
     held = hold(cluster)
@@ -83,7 +83,7 @@ def test_a_planned_hand_over_loses_nothing(ebpf: None, article: Article, unicast
     assert [still_alive(sock, WEB) for sock in held] == [True] * HELD
 
 
-def test_a_master_of_higher_priority_takes_over_when_it_is_in_sync(cluster: Cluster) -> None:
+def test_higher_priority_node_preempts_once_it_is_in_sync(cluster: Cluster) -> None:
     first, second = cluster.topology.directors
     cluster.stop_director(first)
     wait_for_state(cluster, second, "MASTER")
@@ -96,12 +96,10 @@ def test_a_master_of_higher_priority_takes_over_when_it_is_in_sync(cluster: Clus
     assert [still_alive(sock, WEB) for sock in held] == [True] * HELD
 
 
-def test_a_director_with_another_key_is_refused_and_preemption_waits_no_longer_than_the_limit(
-    ebpf: None, article: Article, tmp_path: Path
-) -> None:
+def test_wrong_key_is_rejected_and_delays_preemption_only_up_to_the_limit(ebpf: None, article: Article, tmp_path: Path) -> None:
     cluster = article(files(tmp_path, (KEY, KEY[::-1])), speed_up=1.0)
     first, second = cluster.topology.directors
-    wait_until(lambda: sync(cluster, second).refused.get("bad_tag", 0) > 1, 10, "messages under the other key are counted")
+    wait_until(lambda: sync(cluster, second).refused.get("bad_tag", 0) > 1, 10, "messages with the wrong key are counted")
     assert sync(cluster, second).in_sync is False
     cluster.stop_director(first)
     wait_for_state(cluster, second, "MASTER")
@@ -112,8 +110,8 @@ def test_a_director_with_another_key_is_refused_and_preemption_waits_no_longer_t
     wait_for_log(cluster, first, "waits for the connections of 192.168.6.250, at most 6 secs")
 
 
-def test_unauthenticated_messages_make_no_connection(cluster: Cluster) -> None:
-    """Messages of the kernel's protocol, of another key, and malformed ones are refused."""
+def test_unauthenticated_messages_create_no_connection(cluster: Cluster) -> None:
+    """Plain IPVS sync messages, messages with the wrong key and malformed messages are rejected."""
     _, second = cluster.topology.directors
     wait_until(lambda: sync(cluster, second).in_sync is True, 10, "the backup is in sync")
     plain = ipvs_sync.encode(

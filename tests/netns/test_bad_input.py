@@ -1,4 +1,4 @@
-"""Hostile packets and failures of the machine: each is counted and shown by its reason, and has no other effect."""
+"""Invalid packets and host failures: each is counted and reported with its reason, and has no other effect."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def refusals(pair: Pair, node: int) -> dict[str, int]:
 
 
 def forge(pair: Pair, host: Host, **changes: object) -> None:
-    """Send an advert made by scapy from ``host``, with wrong fields from ``changes``."""
+    """Send an advert built with scapy from ``host``; ``changes`` overrides its fields."""
     from scapy.layers.inet import IP
     from scapy.layers.vrrp import VRRP
     from scapy.packet import Raw, raw
@@ -55,13 +55,13 @@ FORGERIES = {
     "no authentication": ({"authtype": 0}, "authentication_type"),
     "wrong secret": ({"auth1": 0x41414141}, "authentication"),
     "interval": ({"adv": 5}, "interval"),
-    "lying count": ({"ipcount": 9}, "length"),
+    "wrong address count": ({"ipcount": 9}, "length"),
     "truncated": ({"cut": 5}, "truncated"),
-    "cut short": ({"cut": 14}, "length"),
+    "partial payload": ({"cut": 14}, "length"),
 }
 
 
-def test_forged_adverts_are_refused_by_reason_and_change_nothing(pair: Pair) -> None:
+def test_invalid_adverts_are_counted_by_reason_and_cause_no_transition(pair: Pair) -> None:
     pytest.importorskip("scapy.layers.vrrp")
     for node in pair.nodes:
         pair.start(node)
@@ -75,7 +75,7 @@ def test_forged_adverts_are_refused_by_reason_and_change_nothing(pair: Pair) -> 
     wait_for_log(pair.cluster, high.host, "dropped: checksum; further ones are only counted")
 
 
-def test_two_directors_of_equal_priority_elect_one_master_and_log_a_warning() -> None:
+def test_equal_priorities_elect_one_master_and_log_a_warning() -> None:
     pair = Pair(("relevo", "relevo"), version=3, interval=0.1)
     try:
         for node in pair.nodes:
@@ -92,7 +92,7 @@ def test_two_directors_of_equal_priority_elect_one_master_and_log_a_warning() ->
         pair.close()
 
 
-def test_an_instance_waits_in_fault_for_a_missing_interface(pair: Pair) -> None:
+def test_instance_stays_in_fault_until_its_interface_exists(pair: Pair) -> None:
     import pyroute2
 
     node = pair.nodes[0]
@@ -112,7 +112,7 @@ def test_an_instance_waits_in_fault_for_a_missing_interface(pair: Pair) -> None:
     wait_until(lambda: state_of(pair.cluster, node.host) == "MASTER", 6.0, "MASTER on the new interface")
 
 
-def test_an_interface_that_goes_down_is_a_fault_until_it_is_up_again(pair: Pair) -> None:
+def test_interface_down_causes_fault_until_it_is_up_again(pair: Pair) -> None:
     for node in pair.nodes:
         pair.start(node)
     high, low = pair.nodes
@@ -125,7 +125,7 @@ def test_an_interface_that_goes_down_is_a_fault_until_it_is_up_again(pair: Pair)
     pair.wait_for_master(high, 12, low)
 
 
-def test_adverts_come_from_the_new_address_when_the_interface_gets_another(pair: Pair) -> None:
+def test_adverts_use_the_new_source_after_an_address_change(pair: Pair) -> None:
     import pyroute2
 
     node = pair.nodes[0]
@@ -139,20 +139,20 @@ def test_adverts_come_from_the_new_address_when_the_interface_gets_another(pair:
     def own_address() -> str:
         return pair.cluster.snapshot(node.host).director.instances[0].own_address
 
-    wait_until(lambda: own_address() == "192.168.6.77", 3.0, "the new source")
+    wait_until(lambda: own_address() == "192.168.6.77", 3.0, "the source address is updated")
     wait_until(lambda: state_of(pair.cluster, node.host) == "MASTER" and pair.has_address(node), 6.0, "still master")
 
 
-def test_a_virtual_address_that_is_removed_is_added_again(pair: Pair) -> None:
+def test_removed_vip_is_restored(pair: Pair) -> None:
     node = pair.nodes[0]
     pair.start(node)
     pair.wait_for_master(node)
     pair.clear(node)
-    wait_until(lambda: pair.has_address(node), 2.0, "the address is back")
+    wait_until(lambda: pair.has_address(node), 2.0, "the VIP is restored")
     wait_for_log(pair.cluster, node.host, "putting it back")
 
 
-def test_a_service_whose_port_is_in_use_reports_it_and_recovers(tmp_path: Path) -> None:
+def test_port_in_use_is_reported_and_the_service_recovers(tmp_path: Path) -> None:
     with build(Namespaces(), on_proxy(tmp_path)) as cluster:
         cluster.start_servers()
         master = cluster.topology.directors[0]
@@ -167,7 +167,7 @@ def test_a_service_whose_port_is_in_use_reports_it_and_recovers(tmp_path: Path) 
             services = cluster.snapshot(master).balancer.services
             return next(s.listening for s in services if s.port == 80)
 
-        wait_until(lambda: "Address already in use" in listening(), 3.0, "status says why")
+        wait_until(lambda: "Address already in use" in listening(), 3.0, "the status reports the error")
         wait_for_log(cluster, master, "cannot listen on 192.168.6.240:80: Address already in use")
         blocker.close()
-        wait_until(lambda: listening() == "", 3.0, "it listens")
+        wait_until(lambda: listening() == "", 3.0, "the service listens")

@@ -1,4 +1,4 @@
-"""Public bug reports as runnable cases (``tests/cases``): real directors in namespaces during edits and faults."""
+"""Run the shell cases in ``tests/cases``: public bug reports, reproduced with real daemons in network namespaces."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ CASES = sorted(path for path in (Path(__file__).parents[1] / "cases").glob("*.sh
 MARKS = {"excluded-device-garp": pytest.mark.alone, "dual-stack": pytest.mark.full, "failing-master": pytest.mark.full}
 LIMIT_S = 180.0
 ALONE = ("unshare", "--mount", "sh", "-c", 'mkdir -p /run/netns && mount -t tmpfs none /run/netns && exec bash "$0"')
-"""With a list of namespaces of its own: ``ip`` complains of strangers' that vanish while it reads the list."""
+"""Use a private /run/netns: ``ip`` prints errors if another test's namespace disappears while it reads the directory."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", [pytest.param(case, id=case.stem, marks=MARKS.get(case.stem, ())) for case in CASES])
-def test_a_case_prints_only_ok(case: Path, namespaces: None, ebpf: None) -> None:
+def test_shell_case_prints_only_ok(case: Path, namespaces: None, ebpf: None) -> None:
     environment = {**os.environ, "RELEVO": str(Path(sys.executable).with_name("relevo")), "PY": sys.executable, "PATH": PATH}
     done = subprocess.run([*ALONE, str(case)], capture_output=True, text=True, env=environment, timeout=LIMIT_S, check=False)
     lines = (done.stdout + done.stderr).splitlines()

@@ -1,4 +1,4 @@
-"""Checks that need more than a connection: a command and files, which only the supervisor can look at, and an echo request."""
+"""Health checks that need more than a socket: commands and files, which only the supervisor can access, and ICMP echo."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ http {{
 
 
 class Daemon:
-    """A daemon in a network namespace with one server, and what its checks look at."""
+    """A daemon with one real server in a network namespace, and the files that its checks use."""
 
     def __init__(self, folder: Path, text: str) -> None:
         self.folder = folder
@@ -114,7 +114,7 @@ class Daemon:
             self._process = subprocess.Popen(argv, stderr=(folder / "log").open("w"))
 
     def serve_pages(self) -> None:
-        """Run nginx, which wants a certificate of the checks; its own and theirs are the same at first."""
+        """Run nginx with client certificate verification. Initially, nginx and the checks use the same certificate."""
         certificate, key = self_signed(self.folder)
         for former, name in ((certificate, "server.pem"), (key, "server.key")):
             (self.folder / name).write_bytes(Path(former).read_bytes())
@@ -140,7 +140,7 @@ class Daemon:
         return found
 
     def await_weight(self, weight: int | None) -> None:
-        """Wait until the server has this weight in the plane; ``None``: until it is not there."""
+        """Wait until the server has this weight in the data plane or, for ``None``, until it is removed."""
         wait_until(lambda: self._weight() == (-1 if weight is None else weight), 20.0, f"weight {weight}: {self.server()}")
 
     def _weight(self) -> int:
@@ -174,7 +174,7 @@ def daemon(request: pytest.FixtureRequest) -> Iterator[Daemon]:
         running.close()
 
 
-def test_commands_files_and_echo_requests_decide_about_a_server(daemon: Daemon) -> None:
+def test_misc_file_and_ping_checks_set_server_state_and_weight(daemon: Daemon) -> None:
     daemon.await_weight(10)
     wait_until(
         lambda: (
@@ -186,7 +186,7 @@ def test_commands_files_and_echo_requests_decide_about_a_server(daemon: Daemon) 
     )
     daemon.write("number", 5)
     daemon.await_weight(15)
-    daemon.write("status", 22)  # the weight 20, ten more than the file's
+    daemon.write("status", 22)  # sets weight 20, ten more than configured
     daemon.await_weight(25)
     daemon.write("status", 1)
     daemon.await_weight(None)
@@ -202,13 +202,13 @@ def test_commands_files_and_echo_requests_decide_about_a_server(daemon: Daemon) 
 
 
 @pytest.mark.parametrize("daemon", [SECURED], indirect=True)
-def test_certificates_and_the_library_for_regex_are_read_for_the_balancer_which_cannot(daemon: Daemon) -> None:
+def test_sandboxed_balancer_gets_certificates_and_the_regex_library(daemon: Daemon) -> None:
     daemon.serve_pages()
-    wait_until(daemon.server, 20.0, "the daemon answers")
-    daemon.reload()  # the files were not there at the start
+    wait_until(daemon.server, 20.0, "the daemon responds")
+    daemon.reload()  # the files did not exist at startup
     daemon.await_weight(10)
     assert daemon.server()["checks"][0]["certificate"]["name"] == "localhost"
-    self_signed(daemon.folder)  # another authority
+    self_signed(daemon.folder)  # a different CA
     daemon.reload()
     daemon.await_weight(None)
     assert "certificate" in daemon.server()["checks"][0]["last_result"]

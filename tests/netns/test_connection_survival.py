@@ -1,4 +1,4 @@
-"""A transfer survives the crash of its director: between planes, and with keepalived and the kernel's IPVS on one side."""
+"""A TCP transfer survives a director crash, between any two data planes and with keepalived and IPVS on either side."""
 
 from __future__ import annotations
 
@@ -46,8 +46,8 @@ virtual_server {SERVICE.address} {SERVICE.port} {{
 """
 CHUNK, PAUSE_S = 16_384, 0.01
 READY_S = 60.0
-"""How long a director may take to load its plane, and then to receive the connection: the kernel's daemon sends every two
-seconds, and emulated machines take 20 s to load programs.
+"""Timeout for loading the data plane, and again for syncing the connection. The kernel's sync daemon sends every two seconds, and
+emulated hosts take 20 s to load the eBPF programs.
 """
 AFTER = 1 << 20
 """Bytes that must be echoed after the takeover."""
@@ -71,12 +71,12 @@ PAIRS = [
 
 
 class Transfer(threading.Thread):
-    """Sends random bytes to the service until ``end``, and compares the echo."""
+    """A thread that sends random bytes to the service until ``end`` is called, and verifies the echo."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(daemon=True)
         self._client = Client(cluster.stage, cluster.topology.client)
-        wait_until(self._connects, 15, "the echo server answers through the first director")
+        wait_until(self._connects, 15, "the echo server responds through the first director")
         self._socket.settimeout(20)
         self.client = Endpoint(*self._socket.getsockname())
         self._random = random.Random(7)
@@ -119,7 +119,7 @@ class Transfer(threading.Thread):
 
 
 def files(pair: tuple[str, str], folder: Path) -> tuple[str, ...]:
-    """Write the article's files for a plane each, with the echo service added."""
+    """Write the example's files with the given data planes and an added echo service."""
     written = []
     for file, name in zip(map(Path, FILES), pair, strict=True):
         text = file.read_text().replace("    lvs_sync_daemon_inteface eth0\n", "")
@@ -154,7 +154,7 @@ def holds(cluster: Cluster, director: Host) -> bool:
 
 
 def has_connection(cluster: Cluster, director: Host, plane: str, client: Endpoint) -> bool:
-    """Whether the plane of a director has the client's connection in state ESTABLISHED."""
+    """Return whether a director's data plane has the client's connection in state ESTABLISHED."""
     if plane == "ebpf":
         folder = ["--run-dir", str(cluster.run_dir(director))]
         wanted = [f"--client={client}", f"--virtual={SERVICE}", "--state=established"]
@@ -180,7 +180,7 @@ def pair(request: pytest.FixtureRequest) -> tuple[str, str]:
 
 @pytest.fixture
 def cluster(pair: tuple[str, str], tmp_path: Path) -> Iterator[Cluster]:
-    """The article's cluster with an echo server. Each director has its plane; the first is master."""
+    """The two-node NAT example with an echo server and the given data planes. The first director is master."""
     with build(Namespaces(), files(pair, tmp_path), speed_up=1.0) as made:
         for host in made.topology.hosts():
             for service in host.services:
@@ -191,11 +191,11 @@ def cluster(pair: tuple[str, str], tmp_path: Path) -> Iterator[Cluster]:
         for director, name in zip(made.topology.directors, pair, strict=True):
             start(made, director, name)
         master, backup = made.topology.directors
-        wait_until(lambda: holds(made, master) and not holds(made, backup), READY_S, "the first director alone is master")
+        wait_until(lambda: holds(made, master) and not holds(made, backup), READY_S, "only the first director is master")
         yield made
 
 
-def test_a_transfer_continues_when_its_director_crashes(cluster: Cluster, pair: tuple[str, str]) -> None:
+def test_transfer_continues_after_the_master_crashes(cluster: Cluster, pair: tuple[str, str]) -> None:
     master, backup = cluster.topology.directors
     transfer = Transfer(cluster)
     transfer.start()

@@ -65,6 +65,6 @@ def test_connections_are_listed_filtered_and_dropped(cluster: Cluster) -> None:
             held.sendall(b"GET / HTTP/1.0\r\n\r\n")
             while held.recv(4096):
                 pass
-            raise ConnectionResetError  # the proxy's reset may come as an end
+            raise ConnectionResetError  # the proxy's reset may arrive as EOF
     assert "add --all" in connections(cluster, "--end", status=2)
     assert "is not ADDRESS" in connections(cluster, "--client", "no-address", status=2)

@@ -1,4 +1,4 @@
-"""``relevo-keepalived`` as containers run it: as process 1, beside others, with few rights, and before its file is complete."""
+"""``relevo-keepalived`` in containers: as PID 1, with sidecars, with few capabilities, and with an incomplete configuration."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ UNSHARE = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--
 
 
 class Container:
-    """A program as process 1. What is in ``folder`` outlives it, PID files too."""
+    """A program that runs as PID 1. Files in ``folder``, including PID files, persist after it exits."""
 
     def __init__(
         self, folder: Path, command: tuple[str, ...] = RELEVO, *, rights: tuple[str, ...] = (), network: str = NETWORK
@@ -51,9 +51,9 @@ class Container:
 
     @property
     def first(self) -> int:
-        """Process 1, by its number outside."""
+        """The host PID of the container's PID 1."""
         children = Path(f"/proc/{self._outside.pid}/task/{self._outside.pid}/children")
-        wait_until(lambda: children.read_text() != "", 10.0, "there is a process 1")
+        wait_until(lambda: children.read_text() != "", 10.0, "PID 1 exists")
         return int(children.read_text().split()[0])
 
     def inside(self, *command: str) -> str:
@@ -62,7 +62,7 @@ class Container:
         ).stdout
 
     def first_words(self) -> list[bytes]:
-        """Of the command lines of process 1 and of its children."""
+        """Return argv[0] of PID 1 and of its children."""
         children = Path(f"/proc/{self.first}/task/{self.first}/children").read_text().split()
         return [Path(f"/proc/{each}/cmdline").read_bytes().partition(b"\0")[0] for each in (self.first, *children)]
 
@@ -70,7 +70,7 @@ class Container:
         return "10.9.0.9/" in self.inside("ip", "-br", "addr", "show", "v0")
 
     def end(self, number: int) -> int:
-        """Send a signal to process 1; return the exit status of the container."""
+        """Send a signal to PID 1; return the exit status of the container."""
         os.kill(self.first, number)
         return self._outside.wait(30)
 
@@ -96,33 +96,33 @@ def containers() -> Iterator[list[Container]]:
 
 
 @pytest.mark.parametrize("command", ["keepalived", "relevo"])
-def test_a_container_is_master_is_reloaded_and_stops(folder: Path, containers: list[Container], command: str) -> None:
+def test_container_becomes_master_reloads_and_stops(folder: Path, containers: list[Container], command: str) -> None:
     containers.append(Container(folder, RELEVO if command == "relevo" else (program("keepalived"),)))
     (container,) = containers
-    wait_until(container.has_address, 20.0, "the address is there")
+    wait_until(container.has_address, 20.0, "the VIP is configured")
     assert container.inside("pgrep", "-x", "keepalived")
     assert b"keepalived" in {word.rpartition(b"/")[2] for word in container.first_words()}, "pidof finds it"
     (folder / "file.conf").write_text(GLOBALS + INSTANCE.replace("10.9.0.9/24", "10.9.0.9/24\n10.9.0.10/24") % "")
     os.kill(container.first, signal.SIGHUP)
-    wait_until(lambda: "10.9.0.10/" in container.inside("ip", "-br", "addr", "show", "v0"), 20.0, "the new address is there")
+    wait_until(lambda: "10.9.0.10/" in container.inside("ip", "-br", "addr", "show", "v0"), 20.0, "the new VIP is configured")
     assert container.has_address()
     assert container.end(signal.SIGTERM) == 0
 
 
 @pytest.mark.parametrize("command", ["keepalived", "relevo"])
-def test_a_macvlan_has_ipv6_addresses_where_new_interfaces_may_have_none(
-    folder: Path, containers: list[Container], command: str
-) -> None:
+def test_macvlan_gets_ipv6_vips_when_ipv6_is_disabled_by_default(folder: Path, containers: list[Container], command: str) -> None:
     instance = INSTANCE.replace("10.9.0.9/24", "fe80::51/64\n    2001:db8::9/64")
     (folder / "file.conf").write_text(GLOBALS + instance % "use_vmac vrrp.51")
     program_ = RELEVO if command == "relevo" else (program("keepalived"),)
     forbid = "echo 1 >/proc/sys/net/ipv6/conf/default/disable_ipv6"
     containers.append(Container(folder, program_, network=f"{NETWORK}; {forbid}"))
-    wait_until(lambda: "2001:db8::9" in containers[0].inside("ip", "-br", "addr", "show", "vrrp.51"), 20.0, "it is there")
+    wait_until(
+        lambda: "2001:db8::9" in containers[0].inside("ip", "-br", "addr", "show", "vrrp.51"), 20.0, "the IPv6 VIP is configured"
+    )
 
 
-def test_a_container_that_was_killed_starts_again_and_leaves_no_zombies(folder: Path, containers: list[Container]) -> None:
-    """Its PID file names a process that runs: itself."""
+def test_killed_container_restarts_and_leaves_no_zombies(folder: Path, containers: list[Container]) -> None:
+    """The stale PID file names a running process: the new PID 1 itself."""
     check = folder / "check"
     check.write_text(f"#!/bin/sh\nsleep 0.1 &\necho >>{folder}/runs\n")
     check.chmod(0o755)
@@ -131,40 +131,40 @@ def test_a_container_that_was_killed_starts_again_and_leaves_no_zombies(folder: 
         GLOBALS.replace("  enable_script_security\n", "") + script + INSTANCE % "track_script {\nc\n}"
     )
     containers.append(Container(folder))
-    wait_until(containers[0].has_address, 20.0, "the address is there")
+    wait_until(containers[0].has_address, 20.0, "the VIP is configured")
     containers[0].end(signal.SIGKILL)
     containers.append(Container(folder))
-    wait_until(containers[1].has_address, 20.0, "the address is there again")
+    wait_until(containers[1].has_address, 20.0, "the VIP is configured again")
     (folder / "runs").write_text("")
     wait_until(lambda: len((folder / "runs").read_text()) > 10, 20.0, "the check has left ten orphans")
     assert containers[1].inside("ps", "-A", "-o", "stat=").count("Z") < 3
 
 
-def test_scripts_of_root_run_without_the_right_to_change_users(folder: Path, containers: list[Container]) -> None:
+def test_root_scripts_run_without_cap_setuid(folder: Path, containers: list[Container]) -> None:
     (folder / "file.conf").write_text(
         GLOBALS + "vrrp_script c {\n  script /bin/true\n  interval 1\n}\n" + INSTANCE % "track_script {\nc\n}"
     )
     rights = ("setpriv", "--bounding-set=-all,+net_admin,+net_raw", "--inh-caps=-all")
     containers.append(Container(folder, rights=rights))
-    wait_until(containers[0].has_address, 20.0, "the script succeeds, and the address is there")
+    wait_until(containers[0].has_address, 20.0, "the script succeeds, and the VIP is configured")
 
 
-def test_a_daemon_that_comes_before_its_instances_waits_for_them(folder: Path, containers: list[Container]) -> None:
+def test_daemon_started_without_instances_waits_for_a_reload(folder: Path, containers: list[Container]) -> None:
     (folder / "file.conf").write_text(GLOBALS)
     containers.append(Container(folder))
-    wait_until(lambda: "waiting for a reload" in containers[0].log.read_text(), 20.0, "it waits")
+    wait_until(lambda: "waiting for a reload" in containers[0].log.read_text(), 20.0, "the daemon waits for a reload")
     half = GLOBALS + INSTANCE.partition("virtual_ipaddress")[0]
     (folder / "file.conf").write_text(half)
     os.kill(containers[0].first, signal.SIGHUP)
-    wait_until(lambda: "is somebody still writing?" in containers[0].log.read_text(), 20.0, "half a file is refused")
+    wait_until(lambda: "is somebody still writing?" in containers[0].log.read_text(), 20.0, "the truncated file is rejected")
     (folder / "file.conf").write_text(GLOBALS + INSTANCE % "")
     os.kill(containers[0].first, signal.SIGHUP)
-    wait_until(containers[0].has_address, 20.0, "the address is there")
+    wait_until(containers[0].has_address, 20.0, "the VIP is configured")
 
 
 @pytest.mark.usefixtures("ebpf")
-def test_the_pod_of_the_example_has_the_plane_that_its_rights_are_for(folder: Path, containers: list[Container]) -> None:
-    """An engine gives it the capabilities of its file, a /sys that it cannot write, and its volumes."""
+def test_example_pod_has_enough_capabilities_for_a_kernel_data_plane(folder: Path, containers: list[Container]) -> None:
+    """Like a container runtime, provide the manifest's capabilities and volumes, and a read-only /sys."""
     pod = (Path(__file__).parents[2] / "examples/container/pod.yaml").read_text()
     (capabilities,) = re.findall(r"add: \[(.*)\]", pod)
     rights = ("setpriv", f"--bounding-set=-all,+{capabilities.lower().replace(', ', ',+')}", "--inh-caps=-all")
@@ -176,6 +176,7 @@ def test_the_pod_of_the_example_has_the_plane_that_its_rights_are_for(folder: Pa
     service = "virtual_server 10.9.0.9 80 {\n  protocol TCP\n  lb_kind DR\n  real_server 10.9.0.2 80 {\n  }\n}\n"
     (folder / "file.conf").write_text(GLOBALS + INSTANCE % "" + service)
     containers.append(Container(folder, rights=rights, network="; ".join((NETWORK, *mounts))))
-    wait_until(containers[0].has_address, 20.0, "the address is there")
-    wait_until(lambda: "data plane: " in containers[0].log.read_text(), 20.0, "a plane is chosen")
-    assert re.findall(r"data plane: (\w+)", containers[0].log.read_text())[0] in ("ebpf", "ipvs")  # where the kernel has IPVS
+    wait_until(containers[0].has_address, 20.0, "the VIP is configured")
+    wait_until(lambda: "data plane: " in containers[0].log.read_text(), 20.0, "a data plane is selected")
+    # Ipvs if the kernel supports it.
+    assert re.findall(r"data plane: (\w+)", containers[0].log.read_text())[0] in ("ebpf", "ipvs")

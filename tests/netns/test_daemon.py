@@ -1,4 +1,4 @@
-"""The daemon and its service manager, its commands, its exit statuses and its workers."""
+"""The daemon: service manager notifications, control commands, exit statuses and worker restarts."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ _running: list[subprocess.Popen[str]] = []
 
 @pytest.fixture(autouse=True)
 def no_daemon_is_left() -> Iterator[None]:
-    """A test that fails leaves its daemon running, with the addresses of the next test."""
+    """Stop any daemon that a failed test left running, because the next test uses the same addresses."""
     yield
     for process in _running:
         if process.poll() is None:
@@ -77,7 +77,7 @@ def relevo(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(argv, capture_output=True, text=True, timeout=20, check=False)
 
 
-def test_the_service_manager_is_notified_of_start_reload_and_stop(folder: Path) -> None:
+def test_service_manager_is_notified_of_start_reload_and_stop(folder: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(folder / "notify"))
         manager.settimeout(30)
@@ -104,7 +104,7 @@ def test_commands_reach_the_daemon_and_its_files_are_private(folder: Path) -> No
     process = daemon(folder)
     control = folder / "run" / "control.sock"
     wait_until(control.exists, 15.0, "the control socket")
-    wait_until(lambda: "VI_1: MASTER" in relevo(folder, "status").stdout, 15.0, "status says who is master")
+    wait_until(lambda: "VI_1: MASTER" in relevo(folder, "status").stdout, 15.0, "status reports MASTER")
     assert stat.S_IMODE(control.stat().st_mode) == 0o600
     assert stat.S_IMODE((folder / "run").stat().st_mode) == 0o700
     second = subprocess.run(process.args, capture_output=True, text=True, timeout=20, check=False)
@@ -129,7 +129,7 @@ def test_commands_reach_the_daemon_and_its_files_are_private(folder: Path) -> No
     [("vrrp_instance V {\nvirtual_router_id\n}\n", 2), ("\0\1\2", 4)],
     ids=["missing argument", "not text"],
 )
-def test_a_file_that_cannot_run_ends_the_daemon_with_keepalived_s_status(folder: Path, text: str, status: int) -> None:
+def test_invalid_configuration_exits_with_the_keepalived_status(folder: Path, text: str, status: int) -> None:
     process = daemon(folder, text)
     err = process.communicate(timeout=60)[1]
     assert process.returncode == status, err
@@ -137,13 +137,13 @@ def test_a_file_that_cannot_run_ends_the_daemon_with_keepalived_s_status(folder:
     assert "Traceback" not in err
 
 
-def test_a_missing_file_is_status_six(folder: Path) -> None:
+def test_missing_configuration_exits_with_status_6(folder: Path) -> None:
     done = relevo(folder, "run", "-f", str(folder / "nowhere"))
     assert done.returncode == 6
     assert "cannot read" in done.stderr
 
 
-def test_a_worker_that_always_dies_gives_the_address_up_and_is_not_restarted_without_pause(folder: Path) -> None:
+def test_worker_that_keeps_dying_is_restarted_with_backoff(folder: Path) -> None:
     log = folder / "log"
     with log.open("w") as file:
         process = daemon(folder, stderr=file)
@@ -158,14 +158,14 @@ def test_a_worker_that_always_dies_gives_the_address_up_and_is_not_restarted_wit
                 os.kill(int(pid), signal.SIGKILL)
         return "times in a row" in log.read_text()
 
-    wait_until(kill_what_lives, 15.0, "the supervisor waits before it tries again")
+    wait_until(kill_what_lives, 15.0, "the supervisor delays the next restart")
     assert len(killed) < 40
     process.kill()
     process.wait()
 
 
 def test_locked_memory_can_grow_without_privileges(folder: Path) -> None:
-    """A director that may lock memory no more goes on when a reload makes it larger."""
+    """After dropping CAP_IPC_LOCK, the VRRP process survives a reload that increases its memory use."""
     if os.geteuid() != 0:
         pytest.skip("only root may lock memory")
     log = folder / "log"
@@ -182,7 +182,7 @@ def test_locked_memory_can_grow_without_privileges(folder: Path) -> None:
     ]
     (folder / "conf").write_text(text + "".join(more))
     assert relevo(folder, "reload").returncode == 0
-    wait_until(lambda: "VI_199: MASTER" in relevo(folder, "status").stdout, 30.0, "the new ones")
+    wait_until(lambda: "VI_199: MASTER" in relevo(folder, "status").stdout, 30.0, "the new instances are master")
     process.terminate()
     assert process.wait(20) == 0
     assert "Traceback" not in log.read_text()

@@ -1,4 +1,4 @@
-"""The dashboard in a real browser, on the article's cluster."""
+"""The dashboard of the two-node NAT example in a real browser."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ return cells.map((cell) => cell.getBoundingClientRect().right);
 
 
 def with_web(folder: Path) -> tuple[str, ...]:
-    """The article's files with a dashboard on this machine."""
+    """Write the example's files with a dashboard on 127.0.0.1."""
     token = folder / "token"
     token.write_text("change it\n")
     token.chmod(0o600)
@@ -87,7 +87,7 @@ def text(opened: Any) -> str:
 def sign_in(opened: Any) -> None:
     opened.get(HERE + "/login")
     opened.find_element("name", "token").send_keys("change it\n")
-    wait_until(lambda: "Sign out" in text(opened), 10, "somebody is signed in")
+    wait_until(lambda: "Sign out" in text(opened), 10, "the user is signed in")
 
 
 def mark_of(opened: Any, server: str) -> Any:
@@ -95,7 +95,7 @@ def mark_of(opened: Any, server: str) -> Any:
 
 
 def press(opened: Any, button: str) -> None:
-    """Press a button, though the page may replace it at this moment by a new one."""
+    """Click a button; retry if a live update replaces it at the same moment."""
     gone = pytest.importorskip("selenium.common.exceptions").WebDriverException
 
     def pressed() -> bool:
@@ -105,28 +105,28 @@ def press(opened: Any, button: str) -> None:
             return False
         return True
 
-    wait_until(pressed, 10, f"there is a button {button}")
+    wait_until(pressed, 10, f"the button {button} is clicked")
 
 
-def test_a_page_is_kept_up_to_date_and_asks_nobody_else(shown: Cluster) -> None:
+def test_page_updates_live_and_requests_no_other_host(shown: Cluster) -> None:
     with browser(shown, shown.topology.directors[0]) as opened:
         opened.get(HERE)
         assert "VI_1 MASTER" in text(opened)
         server = next(each for each in shown.topology.servers if each.address == "192.168.6.4")
         shown.stop_service(server, server.services[0])
         try:
-            wait_until(lambda: "1/2" in text(opened), 20, "the page shows that a server is out, without being loaded again")
+            wait_until(lambda: "1/2" in text(opened), 20, "the page shows that a server is down, without a reload")
         finally:
             shown.start_service(server, server.services[0])
-        wait_until(lambda: "1/2" not in text(opened), 20, "and that it is back")
+        wait_until(lambda: "1/2" not in text(opened), 20, "the page shows that the server is up again")
         asked = [json.loads(line["message"])["message"] for line in opened.get_log("performance")]
         urls = [each["params"]["request"]["url"] for each in asked if each["method"] == "Network.requestWillBeSent"]
         assert {urlsplit(url).netloc for url in urls if url.startswith("http")} == {"127.0.0.1:9165"}
         assert [line for line in opened.get_log("browser") if line["level"] == "SEVERE"] == []
 
 
-def test_what_somebody_does_survives_a_minute_of_traffic(shown: Cluster) -> None:
-    """A selection, the focus and a mark stay where they are, and a click hits what it is aimed at, while numbers change."""
+def test_live_updates_preserve_selection_focus_and_checkboxes(shown: Cluster) -> None:
+    """While counters change, the selection, the focus and a checkbox are preserved, and a click reaches its target."""
     with browser(shown, shown.topology.directors[0]) as opened:
         sign_in(opened)
         opened.get(HERE + SERVICE)
@@ -146,27 +146,27 @@ def test_what_somebody_does_survives_a_minute_of_traffic(shown: Cluster) -> None
         press(opened, "Drain")
         assert "Give 192.168.6.5:80 no new connections?" in text(opened)
         opened.back()
-        assert mark_of(opened, "192.168.6.5:80"), "going back asks for nothing"
+        assert mark_of(opened, "192.168.6.5:80"), "going back shows no resubmission prompt"
 
 
-def test_any_number_of_windows_load(shown: Cluster) -> None:
+def test_many_open_windows_all_load(shown: Cluster) -> None:
     with browser(shown, shown.topology.directors[0]) as opened:
         for _ in range(9):
             opened.switch_to.new_window("window")
             opened.set_page_load_timeout(10)
             opened.get(HERE)
-            wait_until(lambda: "VI_1" in text(opened), 5, "the page is there")
+            wait_until(lambda: "VI_1" in text(opened), 5, "the page has loaded")
 
 
-def test_a_page_of_a_former_release_loads_itself_again(shown: Cluster) -> None:
-    """It listens for parts of itself, and puts them into the page."""
+def test_page_from_a_previous_release_reloads_itself(shown: Cluster) -> None:
+    """The old page subscribes to HTML fragments and inserts them into the document."""
     with browser(shown, shown.topology.directors[0]) as opened:
         opened.get(HERE)
         opened.execute_script(FORMER)
-        wait_until(lambda: opened.execute_script("return window.isFormer") is None, 10, "the page is a new one")
+        wait_until(lambda: opened.execute_script("return window.isFormer") is None, 10, "the page has reloaded")
 
 
-def test_one_search_finds_everything(shown: Cluster) -> None:
+def test_search_finds_a_server_and_links_to_its_page(shown: Cluster) -> None:
     with browser(shown, shown.topology.directors[0]) as opened:
         opened.get(HERE)
         opened.find_element("tag name", "body").send_keys("/")
@@ -176,7 +176,7 @@ def test_one_search_finds_everything(shown: Cluster) -> None:
         assert opened.current_url == HERE + SERVER
 
 
-def test_a_server_is_drained_by_who_has_the_token_and_says_yes(shown: Cluster) -> None:
+def test_drain_requires_the_token_and_a_confirmation(shown: Cluster) -> None:
     with browser(shown, shown.topology.directors[0]) as opened:
         opened.get(HERE + SERVER)
         assert "Drain" not in text(opened)
@@ -184,14 +184,14 @@ def test_a_server_is_drained_by_who_has_the_token_and_says_yes(shown: Cluster) -
         for wanted, state in (("Drain", "DRAIN"), ("Ready", "UP")):
             opened.get(HERE + SERVER)
             press(opened, wanted)
-            wait_until(lambda: opened.find_elements("name", "reason"), 10, "the question is there")
+            wait_until(lambda: opened.find_elements("name", "reason"), 10, "the confirmation page is shown")
             opened.find_element("name", "reason").send_keys("disk swap")
             press(opened, "Yes")
             wait_until(lambda state=state: f"{state} TCP" in text(opened), 10, f"the page shows {state}")  # type: ignore[misc]
         assert opened.current_url == HERE + SERVER
 
 
-def test_events_have_the_clock_of_the_reader_and_are_found_by_it(shown: Cluster) -> None:
+def test_events_are_shown_and_filtered_in_the_browser_time_zone(shown: Cluster) -> None:
     director = shown.topology.directors[0]
     started = datetime.fromtimestamp(shown.snapshot(director).director.instances[0].since_at, ZoneInfo("Asia/Kathmandu"))
     with browser(shown, director) as opened:
@@ -200,12 +200,12 @@ def test_events_have_the_clock_of_the_reader_and_are_found_by_it(shown: Cluster)
         opened.find_element("name", "since").send_keys(f"{started - timedelta(minutes=1):%H:%M}")
         opened.find_element("name", "until").send_keys(f"{started + timedelta(minutes=1):%H:%M}\n")
         wait_until(lambda: "zone=345" in opened.current_url, 10, "the zone is sent")
-        # The event is noted a moment after the transition.
+        # The event is recorded shortly after the transition.
         minutes = "|".join(f"{started + timedelta(seconds=later):%H:%M}" for later in (0, 5))
-        wait_until(lambda: bool(re.search(rf"({minutes}):\d\d\s+VI_1\s+MASTER", text(opened))), 10, "the time is the reader's")
+        wait_until(lambda: bool(re.search(rf"({minutes}):\d\d\s+VI_1\s+MASTER", text(opened))), 10, "local time is shown")
 
 
-def test_without_scripts_everything_is_there_in_spanish_too(shown: Cluster) -> None:
+def test_pages_work_without_javascript_and_in_spanish(shown: Cluster) -> None:
     with browser(shown, shown.topology.directors[0], scripts=False, language="es") as opened:
         opened.get(HERE)
         assert "VI_1 MASTER" in text(opened)
@@ -216,7 +216,7 @@ def test_without_scripts_everything_is_there_in_spanish_too(shown: Cluster) -> N
         assert "Real servers" in text(opened)
 
 
-def test_a_phone_shows_reasons_and_that_a_service_lacks_a_server(shown: Cluster) -> None:
+def test_phone_layout_shows_failure_reasons_and_a_degraded_service(shown: Cluster) -> None:
     server = shown.topology.server_at("192.168.6.4")
     with browser(shown, shown.topology.directors[0]) as opened:
         sign_in(opened)
@@ -224,8 +224,8 @@ def test_a_phone_shows_reasons_and_that_a_service_lacks_a_server(shown: Cluster)
         colour = opened.execute_script(COLOUR)
         shown.stop_service(server, server.services[0])
         try:
-            wait_until(lambda: "192.168.6.4:80 DOWN" in text(opened), 20, "the server is out")
-            wait_until(lambda: opened.execute_script(COLOUR) != colour, 5, "the sentence of the service is not green")
+            wait_until(lambda: "192.168.6.4:80 DOWN" in text(opened), 20, "the server is down")
+            wait_until(lambda: opened.execute_script(COLOUR) != colour, 5, "the service summary is no longer green")
             for width in (320, 400):
                 phone = {"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": False}
                 opened.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone)
@@ -236,11 +236,11 @@ def test_a_phone_shows_reasons_and_that_a_service_lacks_a_server(shown: Cluster)
                     assert max(edges) <= width, page
         finally:
             shown.start_service(server, server.services[0])
-        wait_until(lambda: "- UP" in shown.inbox(shown.topology.directors[0])[-1]["text"], 20, "the server is back")
+        wait_until(lambda: "- UP" in shown.inbox(shown.topology.directors[0])[-1]["text"], 20, "the server is up again")
 
 
 @pytest.mark.parametrize("dark", [False, True])
-def test_the_pages_have_no_fault_of_accessibility(shown: Cluster, dark: bool) -> None:
+def test_pages_have_no_accessibility_violations(shown: Cluster, dark: bool) -> None:
     axe = pytest.importorskip("axe_core_python")
     source = (Path(axe.__file__).parent / "axe.min.js").read_text(encoding="utf-8")
     with browser(shown, shown.topology.directors[0], dark=dark) as opened:

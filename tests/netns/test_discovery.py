@@ -1,4 +1,4 @@
-"""Real servers from real sources: knot, etcd, a file, a command; from Consul and Kubernetes by their documented protocols."""
+"""Server discovery from real sources (Knot, etcd, a file, a command) and from mocks of the Consul and Kubernetes APIs."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Daemon:
         self.process.wait(30)
 
     def servers(self) -> dict[str, int]:
-        """Weights in the data plane by address."""
+        """Return the weights in the data plane, keyed by address."""
         try:
             (service,) = ask(self.folder / "run", schema.Status()).balancer.services
         except (ControlError, ValueError):
@@ -96,13 +96,13 @@ def replace(path: Path, text: str) -> None:
 
 @pytest.fixture
 def shared() -> Iterator[Path]:
-    """A folder that every user can read: the worker has one of its own."""
+    """A world-readable directory: the discovery worker runs as its own user."""
     with tempfile.TemporaryDirectory(prefix="relevo-") as made:
         Path(made).chmod(0o755)
         yield Path(made)
 
 
-def test_a_file_that_changes_vanishes_and_is_half_written(relevo: Callable[[str], Daemon], shared: Path) -> None:
+def test_file_source_follows_changes_and_survives_invalid_or_missing_files(relevo: Callable[[str], Daemon], shared: Path) -> None:
     file = shared / "servers"
     file.write_text("10.0.0.1\n10.0.0.2:80 3\n")
     daemon = relevo(f"file {file}")
@@ -112,13 +112,13 @@ def test_a_file_that_changes_vanishes_and_is_half_written(relevo: Callable[[str]
     for bad in ("", '["10.0.0.1",', "[]"):
         replace(file, bad)
     file.unlink()
-    wait_until(lambda: "its 2 servers stay" in daemon.log.read_text(), 10, "the log says that they stay")
-    daemon.stop()  # a next daemon knows them without the file
+    wait_until(lambda: "its 2 servers stay" in daemon.log.read_text(), 10, "the log reports that the servers are kept")
+    daemon.stop()  # the restarted daemon restores the servers without the file
     daemon.start()
     daemon.wait_for({"10.0.0.1": 7, "10.0.0.3": 7})
 
 
-def test_a_command(relevo: Callable[[str], Daemon], shared: Path) -> None:
+def test_command_source_keeps_servers_when_the_command_fails(relevo: Callable[[str], Daemon], shared: Path) -> None:
     script = shared / "servers.sh"
     script.write_text("#!/bin/sh\necho 10.0.0.1; echo $1\n")
     script.chmod(0o755)
@@ -126,7 +126,7 @@ def test_a_command(relevo: Callable[[str], Daemon], shared: Path) -> None:
     daemon.wait_for({"10.0.0.1": 7, "10.0.0.2": 7})
     replace(script, "#!/bin/sh\nexit 3\n")
     script.chmod(0o755)
-    wait_until(lambda: "exited with status 3; its 2 servers stay" in daemon.log.read_text(), 10, "its failure is told")
+    wait_until(lambda: "exited with status 3; its 2 servers stay" in daemon.log.read_text(), 10, "the failure is logged")
     assert daemon.servers() == {"10.0.0.1": 7, "10.0.0.2": 7}
 
 
@@ -194,19 +194,19 @@ def knot(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Knot]:
     made.stop()
 
 
-def test_addresses_of_a_name_follow_its_time_to_live(relevo: Callable[[str], Daemon], knot: Knot) -> None:
+def test_dns_source_refreshes_after_the_ttl_and_survives_an_outage(relevo: Callable[[str], Daemon], knot: Knot) -> None:
     daemon = relevo(f"dns web.example server 127.0.0.1 {knot.port}")
     daemon.wait_for({"10.0.0.1": 7, "10.0.0.2": 7})
     knot.reload("web 1 A 10.0.0.3")
     daemon.wait_for({"10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7}, 5)
     knot.stop()
-    wait_until(lambda: "its 3 servers stay" in daemon.log.read_text(), 40, "the death of the name server is told")
+    wait_until(lambda: "its 3 servers stay" in daemon.log.read_text(), 40, "the DNS outage is logged")
     assert daemon.servers() == {"10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7}
     knot.start()
-    wait_until(lambda: "answers again" in daemon.log.read_text(), 20, "so is its return")
+    wait_until(lambda: "answers again" in daemon.log.read_text(), 20, "the recovery is logged")
 
 
-def test_a_service_has_weights_and_priorities(relevo: Callable[[str], Daemon], knot: Knot) -> None:
+def test_srv_records_set_weights_and_priorities(relevo: Callable[[str], Daemon], knot: Knot) -> None:
     relevo(f"dns _http._tcp.example server 127.0.0.1 {knot.port}").wait_for({"10.0.1.1": 30, "10.0.1.2": 10})
 
 
@@ -250,7 +250,7 @@ def etcd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Etcd]:
     made.stop()
 
 
-def test_keys_of_etcd(relevo: Callable[[str], Daemon], etcd: Etcd) -> None:
+def test_etcd_source_follows_keys_and_survives_a_restart(relevo: Callable[[str], Daemon], etcd: Etcd) -> None:
     etcd.call("kv/put", key="/web/a", value="10.0.0.1:80 3")
     etcd.call("kv/put", key="/web/b", value='{"address": "10.0.0.2"}')
     etcd.call("kv/put", key="/wec", value="10.0.0.9")
@@ -264,21 +264,21 @@ def test_keys_of_etcd(relevo: Callable[[str], Daemon], etcd: Etcd) -> None:
     revision = int(etcd.call("kv/put", key="/web/d", value="10.0.0.4")["header"]["revision"])
     etcd.call("kv/compaction", revision=revision)
     etcd.stop()
-    wait_until(lambda: "servers stay" in daemon.log.read_text(), 10, "its death is told")
+    wait_until(lambda: "servers stay" in daemon.log.read_text(), 10, "the etcd outage is logged")
     etcd.start()
     etcd.call("kv/put", key="/web/e", value="10.0.0.5")
     daemon.wait_for({"10.0.0.1": 0, "10.0.0.2": 7, "10.0.0.3": 7, "10.0.0.4": 7, "10.0.0.5": 7})
 
 
-# -- Consul and Kubernetes: their protocols, answered by this test ----------------------------------------------------------
+# -- Consul and Kubernetes: mock servers ------------------------------------------------------------------------------------
 
 
 class Api:
-    """An HTTP server: ``answer`` gets path and query of a request, and yields the parts of the body."""
+    """An HTTP server. ``answer`` receives the path and query of a request, and returns the headers and body chunks."""
 
     def __init__(self, answer: Callable[[str, dict[str, str]], tuple[dict[str, str], Iterator[bytes]]]) -> None:
         class Handler(BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.0"  # the end of the connection ends a body
+            protocol_version = "HTTP/1.0"  # closing the connection ends the body
 
             def do_GET(self) -> None:
                 parts = urlsplit(self.path)
@@ -300,7 +300,7 @@ class Api:
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
 
 
-def test_consul_by_blocking_queries(relevo: Callable[[str], Daemon]) -> None:
+def test_consul_source_uses_blocking_queries(relevo: Callable[[str], Daemon]) -> None:
     state: dict[str, Any] = {"index": 5, "addresses": ["10.0.0.1"]}
     changed = threading.Condition()
 
@@ -315,7 +315,7 @@ def test_consul_by_blocking_queries(relevo: Callable[[str], Daemon]) -> None:
     api = Api(answer)
     daemon = relevo(f"consul {api.url} web every 0.1")
     daemon.wait_for({"10.0.0.1": 4})
-    for index, addresses in ((6, ["10.0.0.1", "10.0.0.2"]), (2, ["10.0.0.1", "10.0.0.2", "10.0.0.3"])):  # 2: it began anew
+    for index, addresses in ((6, ["10.0.0.1", "10.0.0.2"]), (2, ["10.0.0.1", "10.0.0.2", "10.0.0.3"])):  # 2: index reset
         with changed:
             state.update(index=index, addresses=addresses)
             changed.notify_all()
@@ -323,7 +323,7 @@ def test_consul_by_blocking_queries(relevo: Callable[[str], Daemon]) -> None:
     api.server.shutdown()
 
 
-def test_kubernetes_by_a_watch(relevo: Callable[[str], Daemon]) -> None:
+def test_kubernetes_source_watches_endpoint_slices(relevo: Callable[[str], Daemon]) -> None:
     events: queue.Queue[dict[str, Any]] = queue.Queue()
 
     def piece(name: str, *addresses: str, ready: bool = True) -> dict[str, Any]:
@@ -353,13 +353,13 @@ def test_kubernetes_by_a_watch(relevo: Callable[[str], Daemon]) -> None:
     daemon.wait_for({"10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7}, 5)
     events.put({"type": "DELETED", "object": piece("a")})
     daemon.wait_for({"10.0.0.1": 0, "10.0.0.2": 7, "10.0.0.3": 7}, 5)
-    events.put({"type": "ERROR", "object": {"code": 410}})  # too old: it lists again
+    events.put({"type": "ERROR", "object": {"code": 410}})  # resource version too old: the client lists again
     daemon.wait_for({"10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 0}, 5)
     events.put({"type": "END"})
     api.server.shutdown()
 
 
-def test_a_url_with_a_list_and_a_token(relevo: Callable[[str], Daemon]) -> None:
+def test_http_source_polls_a_json_list(relevo: Callable[[str], Daemon]) -> None:
     listed = ["10.0.0.1", "10.0.0.2"]
     api = Api(lambda _path, _query: ({}, iter([json.dumps(listed).encode()])))
     daemon = relevo(f"http {api.url}/web.json every 0.2")
@@ -369,14 +369,14 @@ def test_a_url_with_a_list_and_a_token(relevo: Callable[[str], Daemon]) -> None:
     api.server.shutdown()
 
 
-def test_a_file_is_read_in_the_folder_that_replaces_its_own(tmp_path: Path) -> None:
+def test_file_source_follows_a_replaced_directory(tmp_path: Path) -> None:
     with tempfile.TemporaryDirectory() as name:
         top = Path(name)
         for folder, servers in ((top / "lists", "10.0.0.1\n"), (top / "next", "10.0.0.1\n10.0.0.2\n")):
             folder.mkdir()
             (folder / "web").write_text(servers)
         for path in (top, *top.rglob("*")):
-            path.chmod(0o755)  # the worker has a user of its own
+            path.chmod(0o755)  # the worker runs as its own user
         daemon = Daemon(tmp_path, f"file {top}/lists/web")
         try:
             daemon.wait_for({"10.0.0.1": 7})

@@ -1,4 +1,4 @@
-"""``relevo events``: what happened on a running cluster, with who asked for it, over restarts of workers and of the daemon."""
+"""``relevo events`` on a running cluster: events and their requesters, across worker and daemon restarts."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def events(cluster: Cluster, *options: str) -> list[Event]:
 
 
 @on("namespaces")
-def test_what_happened_is_told_with_its_reason(cluster: Cluster) -> None:
+def test_events_list_transitions_and_requests_with_their_reasons(cluster: Cluster) -> None:
     master = cluster.topology.directors[0]
     run_dir = cluster.run_dir(master)
     service = cluster.snapshot(master).balancer.services[0]
@@ -36,7 +36,7 @@ def test_what_happened_is_told_with_its_reason(cluster: Cluster) -> None:
     ask(run_dir, schema.Server(service.name, server.address, schema.ServerMode.READY))
     balancer = next(each.pid for each in cluster.snapshot(master).workers if each.role == "balancer")
     os.kill(balancer, signal.SIGKILL)
-    wait_until(lambda: any(each.kind == "worker" for each in events(cluster)), 10, "the death of a worker is told")
+    wait_until(lambda: any(each.kind == "worker" for each in events(cluster)), 10, "the worker exit is listed")
     ask(run_dir, schema.Reload())
     found = events(cluster, "-n0")
     assert [each.number for each in found] == sorted(each.number for each in found)
@@ -49,18 +49,18 @@ def test_what_happened_is_told_with_its_reason(cluster: Cluster) -> None:
 
 
 @on("loopback")
-def test_following_goes_on_over_a_restart_of_the_daemon(cluster: Cluster, tmp_path: Path) -> None:
+def test_follow_continues_across_a_daemon_restart(cluster: Cluster, tmp_path: Path) -> None:
     master = cluster.topology.directors[0]
     argv = [sys.executable, "-m", "relevo", "events", "--run-dir", str(cluster.run_dir(master)), "--follow", "VI_1"]
-    told = tmp_path / "told"
+    told = tmp_path / "output"
     with told.open("wb") as file:
         following = subprocess.Popen(argv, stdout=file, stderr=subprocess.DEVNULL)
     try:
-        wait_until(lambda: "MASTER" in told.read_text(), 10, "the first transition is told")
+        wait_until(lambda: "MASTER" in told.read_text(), 10, "the first transition is printed")
         cluster.stop_director(master)
         cluster.start_director(master)
         wait_for_state(cluster, master, "MASTER", 20)
-        wait_until(lambda: told.read_text().count("MASTER") == 2, 10, "the transition of the next daemon is told")
+        wait_until(lambda: told.read_text().count("MASTER") == 2, 10, "the transition after the restart is printed")
     finally:
         following.kill()
         following.wait()

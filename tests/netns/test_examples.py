@@ -1,4 +1,4 @@
-"""The example configurations have no errors, and active-active works as its comment says."""
+"""The example configurations have no errors, and the active-active example works as documented."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FILES = sorted(EXAMPLES.rglob("*.conf"))
 
 
 @pytest.mark.parametrize("file", FILES, ids=lambda f: f"{f.parent.name}-{f.stem}")
-def test_every_example_has_no_worse_than_warnings(file: Path) -> None:
+def test_example_has_no_errors(file: Path) -> None:
     found = compile_text(file.read_text(), file.name).findings
     assert {f.severity.value for f in found} <= {"note", "warning"}
 
@@ -33,7 +33,7 @@ def states(cluster: Cluster, director: Host) -> dict[str, str]:
 
 @pytest.mark.alone
 @on("namespaces")
-def test_two_active_directors_each_have_an_address_and_one_takes_over_both(stage_name: str) -> None:
+def test_active_active_nodes_hold_one_vip_each_and_fail_over(stage_name: str) -> None:
     files = tuple(str(EXAMPLES / "active-active" / f"director-{n}.conf") for n in (1, 2))
     stage = Loopback("as asked") if stage_name == "loopback" else Namespaces()
     with build(stage, files, speed_up=1.0) as cluster:
@@ -41,13 +41,13 @@ def test_two_active_directors_each_have_an_address_and_one_takes_over_both(stage
         cluster.start_servers()
         cluster.start_director(one)
         cluster.start_director(two)
-        wait_until(lambda: states(cluster, one) == {"WEB_1": "MASTER", "WEB_2": "BACKUP"}, 5.0, "the first has one address")
-        wait_until(lambda: states(cluster, two) == {"WEB_1": "BACKUP", "WEB_2": "MASTER"}, 5.0, "the second has the other")
+        wait_until(lambda: states(cluster, one) == {"WEB_1": "MASTER", "WEB_2": "BACKUP"}, 5.0, "director 1 has one VIP")
+        wait_until(lambda: states(cluster, two) == {"WEB_1": "BACKUP", "WEB_2": "MASTER"}, 5.0, "director 2 has the other")
         changes = cluster.stage.changes(cluster.topology, one)
         addresses = [Endpoint(changes.address(f"192.168.6.{n}"), changes.port(80)) for n in (241, 242)]
         client = Client(cluster.stage, cluster.topology.client)
-        wait_until(lambda: all(client.who(a) for a in addresses), 10.0, "both addresses answer")
+        wait_until(lambda: all(client.who(a) for a in addresses), 10.0, "both VIPs respond")
         cluster.crash_director(two)
-        wait_until(lambda: set(states(cluster, one).values()) == {"MASTER"}, 5.0, "the first has both")
+        wait_until(lambda: set(states(cluster, one).values()) == {"MASTER"}, 5.0, "director 1 has both VIPs")
         time.sleep(0.2)
-        wait_until(lambda: all(client.who(a) for a in addresses), 10.0, "both addresses answer again")
+        wait_until(lambda: all(client.who(a) for a in addresses), 10.0, "both VIPs respond again")

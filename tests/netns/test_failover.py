@@ -23,14 +23,14 @@ def relevo(cluster: Cluster, director: Host, *words: str) -> subprocess.Complete
 
 
 @on("namespaces")
-def test_a_planned_hand_over_stays_until_it_is_taken_back(cluster: Cluster) -> None:
+def test_planned_failover_lasts_until_failback(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     done = relevo(cluster, master, "failover", "VI_1")
     assert (done.returncode, done.stdout) == (0, "VI_1 is handed over\n"), done.stderr
     assert state_of(cluster, backup) == "MASTER"
     assert state_of(cluster, master) == "BACKUP"
     assert cluster.snapshot(master).director.instances[0].reason.startswith("handed over to ")
-    time.sleep(1.0)  # adverts of the lower priority arrive meanwhile
+    time.sleep(1.0)  # lower-priority adverts arrive during this time
     assert state_of(cluster, master) == "BACKUP"
     again = relevo(cluster, master, "failover", "VI_1")
     assert (again.returncode, again.stderr) == (1, "relevo: VI_1 is not master here: ask the node that is\n")
@@ -40,7 +40,7 @@ def test_a_planned_hand_over_stays_until_it_is_taken_back(cluster: Cluster) -> N
 
 
 @on("loopback")
-def test_a_hand_over_without_another_node_changes_nothing(cluster: Cluster) -> None:
+def test_planned_failover_without_a_peer_changes_nothing(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     cluster.stop_director(backup)
     done = relevo(cluster, master, "failover", "VI_1")

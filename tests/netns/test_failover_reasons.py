@@ -1,4 +1,4 @@
-"""Every way in which a master can go has its own words on the node that takes over, also the next morning."""
+"""The new master reports a distinct reason for each way of losing the previous master, even after a restart."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def pair(article: Article, folder: Path, *, hellos: bool) -> Cluster:
         heard = not hellos or any(director.masters for director in seen.balancer.directors)
         return heard and seen.director.instances[0].master_address == master.address
 
-    wait_until(knows_master, 10, "the backup has heard the master")
+    wait_until(knows_master, 10, "the backup has detected the master")
     return cluster
 
 
@@ -78,7 +78,7 @@ def frozen_and_back(cluster: Cluster) -> None:
     group = os.getpgid(cluster.snapshot(master).pid)
     os.killpg(group, signal.SIGSTOP)
     try:
-        wait_until(lambda: bool(cluster.snapshot(backup).balancer.silent_directors), 10, "its hellos are missed")
+        wait_until(lambda: bool(cluster.snapshot(backup).balancer.silent_directors), 10, "the master's hellos time out")
     finally:
         os.killpg(group, signal.SIGCONT)
 
@@ -98,7 +98,7 @@ WAYS = [
 
 
 @pytest.mark.parametrize(("way", "hellos", "words"), WAYS)
-def test_the_other_node_says_how_the_master_went(
+def test_new_master_reports_the_takeover_reason(
     article: Article, tmp_path: Path, way: Callable[[Cluster], None], hellos: bool, words: str
 ) -> None:
     cluster = pair(article, tmp_path, hellos=hellos)
@@ -107,10 +107,10 @@ def test_the_other_node_says_how_the_master_went(
     wait_until(lambda: words in str(cluster.snapshot(backup).director.instances[0].took_over), 15, words)
     for command in (("status",), ("explain", "VI_1"), ("events", "VI_1")):
         assert words in relevo(cluster, 1, *command)
-    if words.startswith("gave it up"):  # the others are found out after the mail has left
-        wait_until(lambda: any(words in str(mail) for mail in cluster.inbox(backup)), 10, "the mail says it")
+    if words.startswith("gave it up"):  # the other reasons are determined after the email is sent
+        wait_until(lambda: any(words in str(mail) for mail in cluster.inbox(backup)), 10, "the email has the reason")
 
     cluster.stop_director(backup)
     cluster.start_director(backup)
-    wait_until(lambda: words in relevo(cluster, 1, "explain", "VI_1"), 10, "the next daemon knows it")
+    wait_until(lambda: words in relevo(cluster, 1, "explain", "VI_1"), 10, "the reason survives a restart")
     assert words in relevo(cluster, 1, "events", "--since", "1h", "--kind", "instance")

@@ -1,4 +1,4 @@
-"""Ten questions that come up again and again where people write about keepalived and LVS, asked of a running cluster."""
+"""Ten frequent questions about keepalived and LVS, each answered by a Relevo command on a running cluster."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ WEB = "192.168.6.240"
 
 
 class Question(NamedTuple):
-    """What people ask, the command that answers, and words of its answer; ``before`` happens first."""
+    """A question, the command that answers it, and the expected text in its output. ``before`` runs first."""
 
     text: str
     command: str
@@ -37,7 +37,7 @@ class Question(NamedTuple):
 
 QUESTIONS = (
     Question("Which server will a new client get?", f"trace 198.51.100.7 {WEB}:80", "the choice of wrr: each in turn, by weight"),
-    Question("Is it not round robin?", f"trace CLIENT {WEB}:80", "persistence: the client was there before"),
+    Question("Why is it not round robin?", f"trace CLIENT {WEB}:80", "persistence: the client was there before"),
     Question("Why does this port not answer?", f"trace 198.51.100.7 {WEB}:443", "no virtual server has this address and port"),
     Question(
         "Why does this node not answer?",
@@ -65,7 +65,7 @@ QUESTIONS = (
 
 
 class Story:
-    """The cluster, and what happens to it before a question."""
+    """The cluster, and the actions that set up a question."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -73,7 +73,7 @@ class Story:
         self._held: list[socket.socket] = []
 
     def visit(self) -> str:
-        """Open a connection to the web service, which keeps the client's template; return the client's address."""
+        """Open a connection to the web service to keep the client's persistence template alive; return the client's address."""
         self._held = Client(self.cluster.stage, self.cluster.topology.client).hold(Endpoint(WEB, 80), 1)
         return str(self._held[0].getsockname()[0])
 
@@ -82,11 +82,11 @@ class Story:
         return sum(each.up for each in service.servers if not each.sorry)
 
     def stop_servers(self, count: int) -> None:
-        """Stop the first web servers, and wait until their checks have noticed."""
+        """Stop the first ``count`` web servers, and wait until their health checks fail."""
         serving = [(host, each) for host in self.cluster.topology.servers for each in host.services if each.port == 80]
         for host, service in serving[:count]:
             self.cluster.stop_service(host, service)
-        wait_until(lambda: self.servers_up() == 2 - count, 20, f"{count} servers are out")
+        wait_until(lambda: self.servers_up() == 2 - count, 20, f"{count} servers are down")
 
     def drain(self) -> None:
         order = schema.Server(f"{WEB}:80", "192.168.6.5", schema.ServerMode.DRAIN, reason="disk swap", by="anna")
@@ -102,7 +102,7 @@ class Story:
 
 
 @pytest.mark.parametrize("plane", ["auto", "proxy"])
-def test_the_program_answers(plane: str, article: Article, tmp_path: Path) -> None:
+def test_commands_answer_frequent_questions(plane: str, article: Article, tmp_path: Path) -> None:
     story = Story(article(on_proxy(tmp_path) if plane == "proxy" else FILES))
     wait_until(lambda: story.servers_up() == 2, 20, "the servers are up")
     for question in QUESTIONS:

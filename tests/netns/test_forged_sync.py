@@ -1,6 +1,6 @@
-"""Forged synchronisation without a key: a host of the LAN fills the backup's table, and then the master dies.
+"""Connection sync without a key: a LAN host fills the backup's table with forged entries, and then the master crashes.
 
-``RELEVO_TABLE`` is the size of the table (8 192, for a short test) and ``RELEVO_CLIENTS`` the number of new clients (200).
+``RELEVO_TABLE`` sets the table size (default 8192, for a short test), and ``RELEVO_CLIENTS`` the number of new clients (200).
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ TABLE = int(os.environ.get("RELEVO_TABLE", "8192"))
 CLIENTS = int(os.environ.get("RELEVO_CLIENTS", "200"))
 HELD = 50
 BURST = max(2000, TABLE // 32)
-"""Entries that are forged before the backup is asked whether it has room for more."""
+"""The number of forged entries to send between checks of whether the backup's table is full."""
 SYNC_ID = 51
-"""The article's virtual router."""
+"""The virtual router ID of the example."""
 
 
 def without_key(folder: Path) -> tuple[str, ...]:
@@ -43,7 +43,7 @@ def without_key(folder: Path) -> tuple[str, ...]:
 
 
 def forged_entry(client: bytes, port: int) -> bytes:
-    """An entry of a client that does not exist, which lives as long as an entry can."""
+    """Encode a sync entry for a nonexistent client, with the maximum lifetime."""
     virtual, server = (ip_address(each).packed for each in (WEB.address, "192.168.6.4"))
     return ipvs_sync.encode(
         ipvs_sync.Entry(
@@ -71,14 +71,14 @@ def forge(cluster: Cluster, count: int, done: int) -> None:
 
 
 @pytest.mark.alone
-def test_a_takeover_with_a_full_table_serves_new_clients_and_keeps_the_others(tmp_path: Path) -> None:
+def test_takeover_with_a_full_table_serves_new_clients_and_keeps_connections(tmp_path: Path) -> None:
     if ebpf.unavailable_reason():
         pytest.skip(f"ebpf: {ebpf.unavailable_reason()}")
     with build(Namespaces(), without_key(tmp_path), speed_up=1.0) as cluster:
         run_all(cluster)
         first, second = cluster.topology.directors
         client = Client(cluster.stage, cluster.topology.client)
-        wait_until(lambda: bool(client.who(WEB)), 10, "the service answers")
+        wait_until(lambda: bool(client.who(WEB)), 10, "the service responds")
         held = client.hold(WEB, HELD)
         assert len(held) == HELD
         wait_until(lambda: (sync(cluster, second).received or 0) >= HELD, 20, "the peer has the connections")
@@ -88,13 +88,13 @@ def test_a_takeover_with_a_full_table_serves_new_clients_and_keeps_the_others(tm
             nonlocal done
             forge(cluster, BURST, done)
             done += BURST
-            assert [still_alive(sock, WEB) for sock in held] == [True] * HELD, "in use, or the server would close them"
+            assert [still_alive(sock, WEB) for sock in held] == [True] * HELD, "the connections stay alive"
             return sync(cluster, second).refused.get("no_room", 0) > TABLE // 8
 
         wait_until(refuses, 300, "the table is full")
         cluster.crash_director(first)
         wait_for_state(cluster, second, "MASTER")
-        # What is in use here stays; what nobody has used yet may be forged, and yields to a new client in a full bucket.
+        # Entries used on this node are kept. Unused entries may be forged, so a new client evicts one from a full bucket.
         assert [still_alive(sock, WEB) for sock in held] == [True] * HELD
         refused = [number for number in range(CLIENTS) if not client.who(WEB, 2000 + number)]
         assert refused == []

@@ -68,19 +68,19 @@ def test_members_share_a_socket_and_change_state_together() -> None:
     with make("lo") as cluster:
         high, low = cluster.topology.directors
         cluster.start_director(low)
-        wait_until(lambda: states(cluster, low) == {"MASTER"}, 5.0, "all of the group is MASTER")
+        wait_until(lambda: states(cluster, low) == {"MASTER"}, 5.0, "the whole group is MASTER")
         cluster.start_director(high)
-        wait_until(lambda: states(cluster, high) == {"MASTER"}, 5.0, "the higher group takes over")
-        wait_until(lambda: states(cluster, low) == {"BACKUP"}, 5.0, "the lower group becomes backup")
+        wait_until(lambda: states(cluster, high) == {"MASTER"}, 5.0, "the higher priority takes over")
+        wait_until(lambda: states(cluster, low) == {"BACKUP"}, 5.0, "the lower priority becomes backup")
         cluster.stop_director(high)
-        wait_until(lambda: states(cluster, low) == {"MASTER"}, 5.0, "the lower group takes over again")
+        wait_until(lambda: states(cluster, low) == {"MASTER"}, 5.0, "the lower priority takes over again")
         wait_for_log(cluster, low, "VRRP_Group(G) Syncing instances to MASTER state")
 
 
-def test_the_fault_of_one_member_is_the_fault_of_all() -> None:
+def test_fault_of_one_member_puts_the_group_into_fault() -> None:
     with make("nowhere0") as cluster:
         high, low = cluster.topology.directors
         cluster.start_director(high)
-        wait_until(lambda: states(cluster, high) == {"FAULT"}, 5.0, "all of the group is in FAULT")
+        wait_until(lambda: states(cluster, high) == {"FAULT"}, 5.0, "the whole group is in FAULT")
         cluster.start_director(low)
-        wait_until(lambda: states(cluster, low) == {"MASTER"}, 5.0, "the other group is MASTER")
+        wait_until(lambda: states(cluster, low) == {"MASTER"}, 5.0, "the group is MASTER on the peer")

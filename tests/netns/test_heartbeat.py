@@ -23,7 +23,7 @@ pytestmark = [
 ]
 
 
-def test_a_killed_daemon_is_noticed_by_beats_and_the_recording_replays_it(tmp_path):
+def test_heartbeats_detect_a_killed_daemon_and_the_recording_replays_it(tmp_path):
     with Rig("relevo") as rig:
         rig.settle(0.5)
         rig.kill("a")
@@ -36,22 +36,22 @@ def test_a_killed_daemon_is_noticed_by_beats_and_the_recording_replays_it(tmp_pa
 
 @pytest.mark.full
 @pytest.mark.parametrize(("match", "said"), [(VRRP, "has adverts that do not arrive"), ("udp dport 8850", "beats fail")])
-def test_both_say_which_way_is_cut_and_nothing_moves(match, said):
+def test_blocked_adverts_or_heartbeats_are_reported_without_failover(match, said):
     with Rig("relevo") as rig:
         rig.settle(0.5)
         with rig.dropping("b", match):
-            wait_until(lambda: all(said in rig.said(name) for name in "ab"), 20, f"both say: {said}")
-        wait_until(lambda: all("all is well" in rig.said(name) for name in "ab"), 20, "both are well again")
+            wait_until(lambda: all(said in rig.said(name) for name in "ab"), 20, f"both nodes report: {said}")
+        wait_until(lambda: all("all is well" in rig.said(name) for name in "ab"), 20, "both nodes recover")
         assert rig.takeovers() == 0
 
 
 @pytest.mark.full
-def test_a_director_that_is_killed_and_replaced_moves_no_address():
+def test_vrrp_process_restart_causes_no_failover():
     with Rig("relevo") as rig:
         rig.settle(0.5)
         pids = pids_of(rig.daemons["a"].pid)
         (director,) = (pid for pid in pids if "director" in Path(f"/proc/{pid}/comm").read_text())
-        os.kill(pids[0], signal.SIGSTOP)  # the successor of a director with a thousand instances takes its time too
+        os.kill(pids[0], signal.SIGSTOP)  # delay the replacement, as a thousand instances would
         os.kill(director, signal.SIGKILL)
         rig.watch(1)
         os.kill(pids[0], signal.SIGCONT)
@@ -59,16 +59,16 @@ def test_a_director_that_is_killed_and_replaced_moves_no_address():
         assert rig.takeovers() == 0
 
 
-def test_a_master_that_stands_still_yields_where_that_is_the_rule():
+def test_stalled_master_loses_its_vip_with_the_yield_policy():
     with Rig("relevo", more=YIELD) as rig:
         rig.settle(0.5)
         with rig.stalled("a"):
-            wait_until(lambda: rig.holders() == "b", 10, "b alone has the address")
-        wait_until(lambda: rig.holders() == "a", 10, "a has it back")
+            wait_until(lambda: rig.holders() == "b", 10, "only b has the VIP")
+        wait_until(lambda: rig.holders() == "a", 10, "a has the VIP again")
 
 
 @pytest.mark.full
-def test_an_address_is_renewed_in_time_and_lasts_when_a_reload_ends_the_rule():
+def test_vip_lifetime_is_renewed_and_removed_when_a_reload_ends_the_yield_policy():
     def lasts():
         with rig.spaces.inside("a"):
             return "dynamic" not in subprocess.check_output(["ip", "address", "show", "eth0"], text=True)
@@ -78,20 +78,20 @@ def test_an_address_is_renewed_in_time_and_lasts_when_a_reload_ends_the_rule():
         assert not lasts()
         (rig.folder / "a.conf").write_text((rig.folder / "a.conf").read_text().replace("yield", "serve"))
         rig.daemons["a"].send_signal(signal.SIGHUP)
-        wait_until(lasts, 10, "the address has no lifetime")
+        wait_until(lasts, 10, "the VIP has no lifetime")
         assert rig.holders() == "a"
         assert "putting it back" not in (rig.folder / "a.log").read_text()
 
 
 @pytest.mark.full
-def test_the_fence_script_gets_the_lost_master_and_a_takeover_waits_for_its_success(tmp_path):
+def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_success(tmp_path):
     script = tmp_path / "fence"
     script.write_text(f'#!/bin/sh\necho "$1" >> {tmp_path}/runs\ntest -e {tmp_path}/works\n')
     script.chmod(0o700)
     with Rig("relevo", more=f"fence_script {script} root") as rig:
         rig.settle(0.5)
         with rig.unplugged("a"):
-            wait_until(lambda: "is lost and not fenced" in rig.said("b"), 10, "b says that the script fails")
+            wait_until(lambda: "is lost and not fenced" in rig.said("b"), 10, "b reports that the script fails")
             assert (rig.watch(4).two_s, rig.takeovers()) == (0, 0)
             (tmp_path / "works").touch()
             wait_until(lambda: rig.takeovers() == 1, 15, "b takes over")

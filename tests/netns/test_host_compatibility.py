@@ -1,4 +1,4 @@
-"""What a plane does not do on this host is said by check, doctor, status and the log, before anybody notices."""
+"""Host rules that a data plane bypasses are reported by check, doctor, status and the log."""
 
 from __future__ import annotations
 
@@ -38,13 +38,13 @@ SAID = ("forward hook", "fwmark")
 
 
 @pytest.mark.parametrize("plane", ["ebpf", "proxy"])
-def test_rules_that_a_plane_passes_by_are_named_in_all_four_places(folder: Path, ebpf: None, plane: str) -> None:
+def test_bypassed_rules_are_reported_by_check_doctor_status_and_log(folder: Path, ebpf: None, plane: str) -> None:
     subprocess.run(["nft", "-f", "-"], input=RULES, text=True, check=True)
     subprocess.run(["ip", "rule", "add", "fwmark", "9", "lookup", "77"], check=True)
     log = (folder / "log").open("w+")
     daemon(folder, CONF.format(plane=plane), stderr=log)
-    wait_until(lambda: relevo(folder, "status").returncode == 0, 20, "the daemon answers")
-    wait_until(lambda: "not here" in relevo(folder, "status").stdout, 10, "the plane has a state")
+    wait_until(lambda: relevo(folder, "status").returncode == 0, 20, "the daemon responds")
+    wait_until(lambda: "not here" in relevo(folder, "status").stdout, 10, "status shows the data plane")
     checked = subprocess.run(
         [sys.executable, "-m", "relevo", "check", str(folder / "conf")],
         capture_output=True,
@@ -57,5 +57,5 @@ def test_rules_that_a_plane_passes_by_are_named_in_all_four_places(folder: Path,
         "status": relevo(folder, "status").stdout,
         "log": (folder / "log").read_text(),
     }
-    relevo(folder, "stop")  # a signal would keep the table for a next start
+    relevo(folder, "stop")  # a signal would keep the table for the next start
     assert {place: [word for word in SAID if word not in text] for place, text in told.items()} == {place: [] for place in told}

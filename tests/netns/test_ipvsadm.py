@@ -1,4 +1,4 @@
-"""``relevo ipvsadm`` on the ebpf and proxy planes: its output is that of ipvsadm with the kernel's IPVS."""
+"""``relevo ipvsadm`` on the ebpf and proxy data planes prints the same output as ipvsadm does with IPVS."""
 
 from __future__ import annotations
 
@@ -54,21 +54,21 @@ def cluster(
     if request.param == "proxy":
         files = on_proxy(tmp_path_factory.mktemp("proxy"))
     elif not ipvs.unavailable_reason() or ebpf.unavailable_reason():
-        pytest.skip("the cluster would not be on the ebpf plane")
+        pytest.skip("the cluster would not use the ebpf data plane")
     with build(Namespaces(), files, speed_up=1.0) as made:
         run_all(made)
         wait_until(lambda: ipvsadm(made, "-Ln").stdout.partition("\n")[2] == WHOLE, 10, "every server is in the table")
         yield made
 
 
-def test_the_table_has_the_format_of_the_kernel_s(cluster: Cluster) -> None:
+def test_listing_has_the_ipvsadm_format(cluster: Cluster) -> None:
     status, out, err = outcome(cluster, "-L", "-n")
     head, _, rest = out.partition("\n")
     assert (status, rest, err) == (0, WHOLE, "")
     assert head.startswith("IP Virtual Server version 1.2.1 (size=")
 
 
-def test_the_saved_table_has_the_commands_that_create_it(cluster: Cluster) -> None:
+def test_save_prints_the_commands_that_create_the_table(cluster: Cluster) -> None:
     assert outcome(cluster, "-S", "-n")[1].splitlines() == [
         "-A -t 192.168.6.240:25 -s wlc -p 50",
         "-a -t 192.168.6.240:25 -r 192.168.6.6:25 -m -w 1",
@@ -79,7 +79,7 @@ def test_the_saved_table_has_the_commands_that_create_it(cluster: Cluster) -> No
     ]
 
 
-def test_a_service_added_manually_stays_and_a_declared_one_is_restored(cluster: Cluster) -> None:
+def test_manually_added_service_stays_and_configured_service_is_restored(cluster: Cluster) -> None:
     service, server = ("-t", "192.168.6.240:8080"), ("-r", "192.168.6.4:80")
     assert outcome(cluster, "-A", *service, "-s", "rr") == (0, "", "")
     assert outcome(cluster, "-A", *service, "-s", "rr")[2] == "Service already exists\n"
@@ -87,7 +87,7 @@ def test_a_service_added_manually_stays_and_a_declared_one_is_restored(cluster: 
     assert outcome(cluster, "-a", *service, *server, "-m")[2] == "Destination already exists\n"
     assert outcome(cluster, "-e", *service, *server, "-m", "-w", "7") == (0, "", "")
     assert outcome(cluster, "-D", "-t", "192.168.6.240:80")[:2] == (0, "")
-    wait_until(lambda: "192.168.6.240:80 wrr" in outcome(cluster, "-Ln")[1], 20, "the declared service is there again")
+    wait_until(lambda: "192.168.6.240:80 wrr" in outcome(cluster, "-Ln")[1], 20, "the configured service is restored")
     out = outcome(cluster, "-Ln")[1]
     assert "192.168.6.240:8080 rr\n  -> 192.168.6.4:80               Masq    7 " in out
     assert outcome(cluster, "-d", *service, "-r", "192.168.6.9:80")[2] == "No such destination\n"

@@ -1,6 +1,6 @@
-"""Hundreds of ipvsadm commands in a row on a daemon's plane: after each, its exit status, its message and the whole listing.
+"""Run hundreds of ipvsadm commands against a daemon, and check the exit status, message and full listing after each.
 
-The sequence is made from a seed, beside a model of the table that is as simple as a dictionary of dictionaries.
+The sequence is generated from a seed, together with a model of the table: a dictionary of dictionaries.
 """
 
 from __future__ import annotations
@@ -56,11 +56,11 @@ virtual_server 192.168.6.240 25 {{
 """
 SEED: Final = 20_6
 COUNT: Final = sized(250, 400)
-"""Commands of the sequence that the seed makes."""
+"""The number of random commands."""
 PROCESS_EVERY: Final = 40
-"""Every so many commands it is a process that is run; the others run in this one, which takes a hundredth of the time."""
+"""Every nth command runs as a subprocess. The others run in-process, which is a hundred times faster."""
 AGAIN_S: Final = 20.0
-"""Within which the daemon notices that a service of its file is gone."""
+"""Time allowed for the daemon to restore a configured service that was deleted."""
 TITLE = "Prot LocalAddress:Port Scheduler Flags\n  -> RemoteAddress:Port           Forward Weight ActiveConn InActConn\n"
 
 USAGE, REFUSED, FAILED = 2, 255, 1
@@ -70,7 +70,7 @@ INVALID = "Invalid operation.  Possibly wrong module version, address not unicas
 NO_PORT = "Zero port specified for non-persistent service"
 OTHER_FAMILY = "Different address family is allowed only for tunneling servers"
 NOT_FOUND = (NOT_DEFINED, NO_SERVER)
-"""Of a server that cannot be there, since its service is not: either is true."""
+"""Either message is correct for a server whose service does not exist."""
 
 FLAGS = {"sh": ("sh-fallback", "sh-port"), "mh": ("mh-fallback", "mh-port")}
 METHODS = {"-m": "Masq", "-g": "Route", "-i": "Tunnel"}
@@ -78,7 +78,7 @@ METHODS = {"-m": "Masq", "-g": "Route", "-i": "Tunnel"}
 
 @dataclass(frozen=True)
 class Key:
-    """A service's name: ``switch`` is ``-t``, ``-u`` or ``-f``."""
+    """Identifies a service. ``switch`` is ``-t``, ``-u`` or ``-f``."""
 
     switch: str
     address: str
@@ -108,7 +108,7 @@ class Key:
 
 @dataclass(frozen=True)
 class Server:
-    """How a server is reached, and its weight."""
+    """The forwarding method and weight of a real server."""
 
     method: str
     weight: int
@@ -116,7 +116,7 @@ class Server:
 
 @dataclass
 class Service:
-    """The part of a service's line behind its name, and its servers by address and port."""
+    """The text after a service's name in the listing, and its servers keyed by address and port."""
 
     schedule: str
     servers: dict[tuple[str, int], Server] = field(default_factory=dict)
@@ -127,7 +127,7 @@ Table = dict[Key, Service]
 
 @dataclass(frozen=True)
 class Command:
-    """A command line, and what it must come to."""
+    """A command line and its expected result."""
 
     words: list[str]
     status: int = 0
@@ -139,7 +139,7 @@ def place(address: str, port: int) -> str:
 
 
 def listing(table: Mapping[Key, Service]) -> str:
-    """Return what ``-Ln`` prints of a table whose servers have no connections."""
+    """Return the ``-Ln`` output for a table whose servers have no connections."""
     lines = []
     for key in sorted(table, key=lambda each: each.order):
         lines.append(f"{key.title} {table[key].schedule}\n")
@@ -150,12 +150,12 @@ def listing(table: Mapping[Key, Service]) -> str:
 
 
 def declared() -> Table:
-    """What the file declares: it comes again whatever is done to it."""
+    """Return the configured table, which the daemon restores after any change."""
     return {Key("-t", "192.168.6.240", 25): Service("wlc", {("192.168.6.6", 25): Server("-m", 3)})}
 
 
 class Sequence:
-    """Makes commands for a plane, one after the other, and does to ``table`` what each would do."""
+    """Generates commands for a data plane, and applies the expected effect of each to ``table``."""
 
     def __init__(self, able: Capabilities, seed: int) -> None:
         self.table: Table = declared()
@@ -170,7 +170,7 @@ class Sequence:
         self._keys += [Key("-t", a) for a in addresses[1:]]
 
     def every_kind(self) -> Iterator[Command]:
-        """Every scheduler on every kind of service, with a server of each way, and all of it edited and taken away again."""
+        """Add, edit and delete every kind of service with every scheduler, with one server per forwarding method."""
         keys = [self._keys[index] for index in (0, 4, 6, 10, 12, 14, 16)]
         for key in keys:
             for scheduler in self._schedulers:
@@ -182,7 +182,7 @@ class Sequence:
             yield self._delete_service(key)
 
     def any(self) -> Iterator[Command]:
-        """Whatever the seed gives, without end; half of it changes servers of services that are there."""
+        """Yield random commands indefinitely. Half of them change the servers of existing services."""
         while True:
             key = self._random.choice(self._keys)
             at_random = [
@@ -195,7 +195,7 @@ class Sequence:
             yield self._random.choice(at_random)(key)
 
     def flush(self) -> Command:
-        """Everything goes, and what is declared comes again."""
+        """Clear the table; the daemon then restores the configured service."""
         self.table = declared()
         return Command(["-C"])
 
@@ -234,7 +234,7 @@ class Sequence:
         return Command(words)
 
     def _options(self, key: Key, scheduler: str, persistence: str) -> tuple[list[str], str]:
-        """Return options, and how the listing puts them."""
+        """Return the command-line options and their text in the listing."""
         words = ["-s", scheduler] if scheduler else []
         schedule = scheduler or "wlc"
         flags = [flag for flag in FLAGS.get(scheduler, ()) if self._random.random() < 0.5]
@@ -266,7 +266,7 @@ class Sequence:
     # -- servers -----------------------------------------------------------------------------------------------
 
     def _server_at_random(self, key: Key) -> Command:
-        there = [each for each in self.table if each not in declared()]  # the daemon puts back what is declared
+        there = [each for each in self.table if each not in declared()]  # the daemon restores configured services
         if there and self._random.random() < 0.8:
             key = self._random.choice(there)
         six = key.is_ipv6 if self._random.random() < 0.97 else not key.is_ipv6
@@ -281,7 +281,7 @@ class Sequence:
 
     @staticmethod
     def _reached(key: Key, server: tuple[str, int], method: str) -> tuple[str, int]:
-        """Where a server is entered: nothing but NAT changes a port."""
+        """Return the server's address and port in the table. Only NAT changes the port."""
         return server if method == "-m" or key.mark else (server[0], key.port)
 
     def _add_server(self, key: Key, server: tuple[str, int], method: str, weight: int) -> Command:
@@ -318,16 +318,16 @@ class Sequence:
 
 
 class Ipvsadm:
-    """Runs command lines on the daemon of a cluster's only director."""
+    """Runs ipvsadm commands against the cluster's only director."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.run_dir = str(cluster.run_dir(cluster.topology.directors[0]))
         self.count = 0
 
     def run(self, *words: str, given: str = "") -> tuple[int, str, str]:
-        """Return exit status, output and errors; now and then of a process."""
+        """Return the exit status, stdout and stderr. Every ``PROCESS_EVERY``-th command runs as a subprocess."""
         self.count += 1
-        # Waiting counts too, so any command may get the turn; and a process adds to -C that the daemon will undo it.
+        # Polling also increments the count, so this can select any command. A subprocess would add a note to the output of -C.
         if self.count % PROCESS_EVERY == 0 and words != ("-C",):
             return self.run_process(*words, given=given)
         out, err = io.StringIO(), io.StringIO()
@@ -340,7 +340,7 @@ class Ipvsadm:
         return done.returncode, done.stdout, done.stderr
 
     def listing(self) -> str:
-        """The table, without the line that tells its size."""
+        """Return the listing without its first line, which has the table size."""
         status, out, err = self.run("-L", "-n")
         assert (status, err) == (0, "")
         return out.partition("\n")[2]
@@ -351,13 +351,13 @@ def plane(request: pytest.FixtureRequest, namespace_refusal: str) -> str:
     if namespace_refusal or os.geteuid() != 0:
         pytest.skip(namespace_refusal or "not root")
     if request.param == "ebpf" and ebpf.unavailable_reason():
-        pytest.skip(f"no eBPF plane: {ebpf.unavailable_reason()}")
+        pytest.skip(f"no eBPF data plane: {ebpf.unavailable_reason()}")
     return str(request.param)
 
 
 @pytest.fixture(scope="module")
 def ipvsadm(plane: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ipvsadm]:
-    """ipvsadm, on a daemon whose file declares one service: without any it has no plane."""
+    """ipvsadm for a daemon with one configured service. Without a service, the daemon loads no data plane."""
     file = tmp_path_factory.mktemp("sequence") / "keepalived.conf"
     file.write_text(CONF.format(plane=plane))
     with build(Namespaces(), (str(file),), speed_up=1.0) as cluster, pytest.MonkeyPatch.context() as patch:
@@ -370,15 +370,15 @@ def ipvsadm(plane: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ip
 
 @pytest.fixture
 def sequence(plane: str, ipvsadm: Ipvsadm) -> Sequence:
-    """A sequence, on the table that the file declares."""
+    """A command sequence that starts from the configured table."""
     clear(ipvsadm)
     return Sequence(registry.capabilities(plane), SEED)
 
 
 def clear(ipvsadm: Ipvsadm) -> None:
-    """Remove every service, and wait for the declared one to come again."""
+    """Remove every service, and wait until the configured one is restored."""
     assert ipvsadm.run("-C") == (0, "", "")
-    wait_until(lambda: ipvsadm.listing() == listing(declared()), AGAIN_S, "the declared service alone is in the table")
+    wait_until(lambda: ipvsadm.listing() == listing(declared()), AGAIN_S, "only the configured service is in the table")
 
 
 def carry_out(ipvsadm: Ipvsadm, sequence: Sequence, command: Command) -> None:
@@ -387,7 +387,7 @@ def carry_out(ipvsadm: Ipvsadm, sequence: Sequence, command: Command) -> None:
     assert (status, out) == (command.status, ""), f"{line}: {err}"
     assert err.removesuffix("\n") in command.messages, line
     if command.words == ["-C"]:
-        wait_until(lambda: ipvsadm.listing() == listing(sequence.table), AGAIN_S, "the declared service is there again")
+        wait_until(lambda: ipvsadm.listing() == listing(sequence.table), AGAIN_S, "the configured service is restored")
     assert ipvsadm.listing() == listing(sequence.table), line
 
 
@@ -399,7 +399,7 @@ def test_every_scheduler_on_every_kind_of_service(ipvsadm: Ipvsadm, sequence: Se
     assert commands > 200
 
 
-def test_the_listing_follows_every_command_and_what_is_saved_makes_it_again(ipvsadm: Ipvsadm, sequence: Sequence) -> None:
+def test_listing_matches_the_model_after_each_command_and_after_save_and_restore(ipvsadm: Ipvsadm, sequence: Sequence) -> None:
     statuses = set()
     for number, command in zip(range(COUNT), sequence.any(), strict=False):
         carry_out(ipvsadm, sequence, command)
@@ -407,7 +407,7 @@ def test_the_listing_follows_every_command_and_what_is_saved_makes_it_again(ipvs
         if number == COUNT // 4:
             carry_out(ipvsadm, sequence, sequence.flush())
     assert {(letter, status) for letter in ("-A", "-E", "-D", "-a", "-e", "-d", "-Z") for status in (0, REFUSED)} <= statuses
-    assert len(sequence.table) > 5, "there is hardly anything to save"
+    assert len(sequence.table) > 5, "the table is too small to test saving"
     status, saved, err = ipvsadm.run_process("-S", "-n")
     assert (status, err) == (0, "")
     saved = "".join(f"{line}\n" for line in saved.splitlines() if "192.168.6.240:25" not in line)

@@ -1,4 +1,4 @@
-"""The lab and its drill as a user runs them. Nothing of the lab is left behind."""
+"""``relevo lab up`` and ``relevo lab drill`` as a user runs them, including cleanup."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def stage_name(request: pytest.FixtureRequest, namespace_refusal: str) -> str:
 
 
 def lab(*arguments: str, **options: object) -> subprocess.Popen[str]:
-    """Start the lab as from a terminal: with SIGINT handled, which a shell ignores for background jobs."""
+    """Start the lab with the default SIGINT handler, as from a terminal. A shell ignores SIGINT in background jobs."""
     argv = [sys.executable, "-m", "relevo", "lab", *arguments]
     options["preexec_fn"] = lambda: signal.signal(signal.SIGINT, signal.default_int_handler)
     return subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, **options)  # type: ignore[call-overload]
@@ -92,21 +92,21 @@ def alive(pids: set[int]) -> set[int]:
     ],
     indirect=["stage_name"],
 )
-def test_nothing_is_left_behind(stage_name: str, number: signal.Signals) -> None:
+def test_lab_leaves_no_processes_or_files_after_a_signal(stage_name: str, number: signal.Signals) -> None:
     tmp_path = Path(tempfile.mkdtemp(prefix="r-"))  # short: paths of Unix sockets are limited
     process = lab("up", "--stage", stage_name, *FILES, env={**os.environ, "TMPDIR": str(tmp_path)})
     assert process.stdout is not None
     for line in process.stdout:
         if line.startswith("relevo status"):
             break
-    wait_until(lambda: len(children_of(process.pid)) > 8, 10.0, "the machines of the lab")
+    wait_until(lambda: len(children_of(process.pid)) > 8, 10.0, "the lab hosts are running")
     family = children_of(process.pid)
     try:
         process.send_signal(number)
         process.wait(timeout=15)
-        wait_until(lambda: not alive(family), 8.0, "every process of the lab ends")
+        wait_until(lambda: not alive(family), 8.0, "every lab process exits")
     finally:
-        for pid in (*alive(family), process.pid):  # a process that stays would disturb the following tests
+        for pid in (*alive(family), process.pid):  # a leftover process would disturb later tests
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
     process.communicate()
@@ -115,7 +115,7 @@ def test_nothing_is_left_behind(stage_name: str, number: signal.Signals) -> None
     shutil.rmtree(tmp_path)
 
 
-def test_the_drill_passes_where_the_directors_are_the_real_servers() -> None:
+def test_drill_passes_when_directors_are_also_real_servers() -> None:
     files = sorted(map(str, (Path(__file__).parents[2] / "examples" / "three-nodes").glob("*.conf")))
     process = lab("drill", "-j", *files)
     out, errors = process.communicate(timeout=240)
@@ -129,7 +129,7 @@ def test_the_drill_passes_where_the_directors_are_the_real_servers() -> None:
 @pytest.mark.full
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
-def test_the_drill_passes_where_every_director_works_at_the_same_time() -> None:
+def test_drill_passes_with_bgp_ecmp() -> None:
     files = sorted(map(str, (Path(__file__).parents[2] / "examples" / "bgp-ecmp").glob("*.conf")))
     program("bird")
     process = lab("drill", "-j", *files)
@@ -139,8 +139,8 @@ def test_the_drill_passes_where_every_director_works_at_the_same_time() -> None:
     assert {"a director dies", "it returns", "another is drained"} <= outcomes.keys()
 
 
-def test_a_mail_server_that_is_alone_and_takes_the_alerts_is_drilled_and_nothing_leaves(tmp_path: Path) -> None:
-    """On the loopback stage, where this machine can be reached."""
+def test_drill_with_one_mail_server_runs_no_scripts_or_webhooks(tmp_path: Path) -> None:
+    """The only real server also receives the alerts. The loopback backend is used because it can reach this host."""
     with socket.create_server(("127.0.0.1", 0)) as chat:
         (tmp_path / "url").write_text(f"http://127.0.0.1:{chat.getsockname()[1]}/")
         (tmp_path / "url").chmod(0o600)
@@ -156,8 +156,8 @@ def test_a_mail_server_that_is_alone_and_takes_the_alerts_is_drilled_and_nothing
     assert not (tmp_path / "ran").exists()
 
 
-def test_a_step_that_fails_makes_the_drill_fail(tmp_path: Path) -> None:
-    """The servers fail their checks, because the declared digest is wrong."""
+def test_failed_step_fails_the_drill(tmp_path: Path) -> None:
+    """The health checks fail because the configured digest is wrong."""
     text = Path(FILES[0]).read_text()
     text = text.replace("TCP_CHECK {", "HTTP_GET {\n url {\n path /\n digest 00000000000000000000000000000000\n }\n", 1)
     file = tmp_path / "broken.conf"
@@ -169,7 +169,7 @@ def test_a_step_that_fails_makes_the_drill_fail(tmp_path: Path) -> None:
 
 
 @on("namespaces")
-def test_a_browser_on_this_machine_finds_the_dashboards(stage_name: str) -> None:
+def test_lab_dashboards_are_reachable_from_the_host(stage_name: str) -> None:
     process = lab("up", "--web", "--stage", stage_name, *FILES)
     assert process.stdout is not None
     try:
@@ -183,8 +183,8 @@ def test_a_browser_on_this_machine_finds_the_dashboards(stage_name: str) -> None
         process.communicate(timeout=60)
 
 
-def test_a_machine_that_has_crashed_has_no_virtual_address(article: Article) -> None:
-    """Its kernel would use them until its daemon runs again, and the other director would report a rival."""
+def test_crashed_host_has_no_vip(article: Article) -> None:
+    """Otherwise its kernel would answer for the VIPs until the daemon restarts, and the peer would report a conflict."""
     cluster = article()
     master = cluster.topology.directors[0]
 

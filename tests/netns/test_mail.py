@@ -1,4 +1,4 @@
-"""No mail is lost while the mail server is down, although the daemon restarts meanwhile."""
+"""No email is lost while the mail server is down, even if the daemon restarts in the meantime."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.netns.conftest import on, state_of, wait_for_log, wait_for_state, wai
 pytestmark = pytest.mark.slow
 
 AWAY_S = float(os.environ.get("RELEVO_TEST_MAIL_AWAY_S", "6"))
-"""How long the mail server is down; 60 for a long test."""
+"""The duration of the mail server outage; use 60 for a long test."""
 
 
 def subjects(cluster: Cluster, name: int) -> list[str]:
@@ -26,10 +26,10 @@ def subjects(cluster: Cluster, name: int) -> list[str]:
 
 
 @on("loopback")
-def test_a_test_alert_arrives_or_says_why_not(cluster: Cluster) -> None:
+def test_alert_test_delivers_an_email_or_reports_the_error(cluster: Cluster) -> None:
     master = cluster.topology.directors[0]
     inbox = next(s for s in master.services if s.kind == "inbox")
-    wait_until(lambda: cluster.snapshot(master).mail.delivered == 2, 5.0, "the mails of the start are delivered")
+    wait_until(lambda: cluster.snapshot(master).mail.delivered == 2, 5.0, "the startup emails are delivered")
     argv = [Path(sys.executable).with_name("relevo"), "alert", "test", "--run-dir", cluster.run_dir(master), "--timeout", "2"]
     done = subprocess.run(argv, capture_output=True, text=True, check=True)
     assert done.stdout == "mail: accepted\n"
@@ -41,10 +41,10 @@ def test_a_test_alert_arrives_or_says_why_not(cluster: Cluster) -> None:
 
 
 @on("loopback")
-def test_mails_survive_a_dead_mail_server_and_a_restart(cluster: Cluster) -> None:
+def test_emails_survive_a_mail_server_outage_and_a_restart(cluster: Cluster) -> None:
     master = cluster.topology.directors[0]
     inbox = next(s for s in master.services if s.kind == "inbox")
-    wait_until(lambda: cluster.snapshot(master).mail.delivered == 2, 5.0, "the mails of the start are delivered")
+    wait_until(lambda: cluster.snapshot(master).mail.delivered == 2, 5.0, "the startup emails are delivered")
     cluster.stop_service(master, inbox)
     begun = time.monotonic()
     web = next(h for h in cluster.topology.servers if h.name == "web-4")
@@ -66,7 +66,7 @@ def test_mails_survive_a_dead_mail_server_and_a_restart(cluster: Cluster) -> Non
         "VRRP Instance VI_1 - Entering MASTER state",
         *["- DOWN"],
     ]
-    wait_until(lambda: len(subjects(cluster, 0)) >= len(expected), 70.0, "every mail arrives")
+    wait_until(lambda: len(subjects(cluster, 0)) >= len(expected), 70.0, "every email arrives")
     time.sleep(0.5)
     got = subjects(cluster, 0)
     vrrp = [s for s in got if s.startswith("VRRP")]
@@ -75,4 +75,4 @@ def test_mails_survive_a_dead_mail_server_and_a_restart(cluster: Cluster) -> Non
     assert len(down) == 2, got
     assert got.index(down[0]) == 2, got
     ids = [message_from_string(r["text"])["Message-ID"] for r in cluster.inbox(master)]
-    assert len(set(ids)) == len(ids) == len(expected), "a mail came twice"
+    assert len(set(ids)) == len(ids) == len(expected), "an email was delivered twice"

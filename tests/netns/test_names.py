@@ -1,6 +1,6 @@
-"""Every name that any output prints is understood by every command that takes names.
+"""Every command that takes a name accepts every name that any output prints.
 
-The names are harvested from what a running daemon writes, by their looks: nothing here asks the program what it calls things.
+The names are extracted from a running daemon's output with regular expressions, independently of Relevo's own naming code.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ SORRY = "10.0.0.9"
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """That of a running daemon. Its mail server takes no connections, so the mails stay in the folder."""
+    """The directory of a running daemon. Its mail server refuses connections, so the emails stay in the spool."""
     with tempfile.TemporaryDirectory(prefix="r-") as made, socket.socket() as closed, open(f"{made}/log", "w") as log:
         closed.bind(("127.0.0.1", 0))
         text = CONF.format(closed=closed.getsockname()[1])
@@ -107,7 +107,7 @@ def folder() -> Iterator[Path]:
                 daemon.terminate()
 
 
-def test_every_command_takes_the_names_that_any_output_prints(folder: Path) -> None:
+def test_every_command_accepts_the_names_in_any_output(folder: Path) -> None:
     def run(command, *words):
         done = CliRunner().invoke(command, [*words, "--run-dir", str(folder / "run")])
         understood = isinstance(done.exception, SystemExit | None) and done.exit_code != 2 and "nothing that" not in done.output
@@ -119,7 +119,7 @@ def test_every_command_takes_the_names_that_any_output_prints(folder: Path) -> N
     def mails() -> str:
         return "\n".join(file.read_text(errors="replace") for file in (folder / "state/mail").glob("*.mail"))
 
-    wait_until(lambda: len(re.findall("Realserver .* - UP", mails())) == len(SERVICES), 20, "the mails wait")
+    wait_until(lambda: len(re.findall("Realserver .* - UP", mails())) == len(SERVICES), 20, "the emails are queued")
     printed += [mails(), (folder / "log").read_text(), run(status), run(events), run(events, "-j")]
     printed.append(exposition(ask(folder / "run", schema.Status()), keepalived=True).decode())
     names = {name for text in printed for looks in LOOKS for name in re.findall(looks, text)}
@@ -134,7 +134,7 @@ def test_every_command_takes_the_names_that_any_output_prints(folder: Path) -> N
             calls.append((failover, name, "--back"))
         elif re.match(r"\[?(10\.|2001:db8:1:)", name):
             calls += [(connections, "--server", name)] + [(server, "all", name, "ready")] * (SORRY not in name)
-        elif not re.fullmatch(_ADDRESS, name):  # an address alone is no one service
+        elif not re.fullmatch(_ADDRESS, name):  # a bare address does not identify one service
             of_service = "10.0.0.1" if "shop" in name or "192.0.2.1" in name else "10.0.0.2" if "192.0.2.2" in name else ""
             of_service = of_service or ("2001:db8:1::3" if "2001:" in name else "2001:db8:1::5" if is_ipv6 else "10.0.0.4")
             calls += [(server, name, of_service, "ready"), (trace, "2001:db8:2::1" if is_ipv6 else "198.51.100.7", name)]

@@ -1,7 +1,7 @@
-"""A hundred reloads under load: each does what its plan says, and what stays in the file notices nothing.
+"""A hundred reloads under load: each does what ``relevo plan`` predicted, and unchanged services are not disrupted.
 
-The traffic goes to a service and to servers that every version of the file has. Other servers, services, addresses, instances
-and scripts come, go and change.
+The traffic goes to a service and servers that are in every version of the configuration. Other servers, services, VIPs, instances
+and scripts are added, removed and changed.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def service(vip: str, port: int, scheduler: str, servers: list[tuple[str, int]],
 
 
 def everything(plane: str, state: str, priority: int) -> str:
-    """A file with everything that a version can have, so that the lab makes all of its machines."""
+    """Return a configuration with every possible server, so that the lab creates all hosts."""
     parts = [HEAD.format(name=f"N{priority}", plane=plane), instance("VI_1", 51, state, [VIP], priority)]
     parts.append(service(VIP, 80, "wrr", [("192.168.6.4", 1), ("192.168.6.5", 1)]))
     parts.append(service(VIP, 81, "rr", [(f"192.168.6.{n}", 1) for n in range(6, 10)]))
@@ -82,7 +82,7 @@ def everything(plane: str, state: str, priority: int) -> str:
 
 
 def version(draw: random.Random, plane: str) -> str:
-    """A random version of the master's file: the load's service and its servers are in all of them."""
+    """Return a random master configuration. Every version has the service under load and its servers."""
     parts = [HEAD.format(name=draw.choice(("N1", "N2")), plane=plane)]
     scripts = [name for name in ("one", "two") if draw.random() < 0.5]
     for name in scripts:
@@ -94,7 +94,8 @@ def version(draw: random.Random, plane: str) -> str:
     parts.append(instance("VI_1", 51, "MASTER", [VIP, *extra], draw.choice((150, 151)), 1, track))
     if draw.random() < 0.5:
         addresses = [f"192.168.6.{n}" for n in (245, 246) if draw.random() < 0.7] or ["192.168.6.247"]
-        parts.append(instance("VI_2", 52, "MASTER", addresses, 255, draw.choice((1, 2))))  # an owner takes over at once
+        # An address owner takes over immediately.
+        parts.append(instance("VI_2", 52, "MASTER", addresses, 255, draw.choice((1, 2))))
     weights = [("192.168.6.4", draw.choice((1, 2, 3))), ("192.168.6.5", draw.choice((1, 2, 3)))]
     parts.append(service(VIP, 80, draw.choice(("wrr", "wlc", "rr")), weights, draw.choice((5, 6))))
     for port in (81, 82):
@@ -118,7 +119,7 @@ def pair(request: pytest.FixtureRequest, tmp_path: Path, namespaces: None) -> It
 
 
 class Transfer(threading.Thread):
-    """One connection through the service that stays, on which requests follow one another until it is told to end."""
+    """A keep-alive connection to the permanent service that sends requests until ``ending`` is set."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__()
@@ -134,7 +135,7 @@ class Transfer(threading.Thread):
             while not self.ending.is_set():
                 self._socket.sendall(b"GET / HTTP/1.1\r\nHost: lab\r\n\r\n")
                 if b"200 OK" not in self._socket.recv(65536):
-                    self.problem = "no answer"
+                    self.problem = "no response"
                     return
                 self.answers += 1
                 self.ending.wait(0.01)
@@ -143,7 +144,7 @@ class Transfer(threading.Thread):
 
 
 def come_from_outside(cluster: Cluster) -> None:
-    """Let the client ask from an address beyond the LAN: a server on it would answer directly, past the director."""
+    """Give the client a source address outside the LAN. Otherwise servers would reply directly and bypass the director."""
     client = cluster.topology.client
     with cluster.stage.inside(client):
         argv = ["ip", "route", "replace", f"{VIP}/32", "dev", client.interface, "src", cluster.stage.client_address(7)]
@@ -162,7 +163,7 @@ def table_of(run_dir: Path) -> dict[str, dict[str, int]]:
 
 
 def is_settled(cluster: Cluster, director: Host) -> bool:
-    """Whether nothing is about to change by itself: a plan says what a reload would do now."""
+    """Return whether the node is in a steady state. A plan describes only what a reload would do at that moment."""
     instances = cluster.snapshot(director).director.instances
     return all(each.state == "MASTER" and all(t.value is not None for t in each.trackers) for each in instances)
 
@@ -175,7 +176,7 @@ def server_names(before: dict[str, dict[str, int]], after: dict[str, dict[str, i
     return {f"{server} {word} {key}" for key in after for server in after[key] if server not in before.get(key, {})}
 
 
-def test_reloads_do_what_their_plans_say_and_disturb_nothing_that_stays(pair: Cluster) -> None:
+def test_reloads_match_their_plans_and_disrupt_no_unchanged_service(pair: Cluster) -> None:
     master, backup = pair.topology.directors
     file, run_dir = Path(pair.snapshot(master).file), pair.run_dir(master)
     plane = "data_plane proxy" if "data_plane proxy" in file.read_text() else ""
@@ -201,7 +202,7 @@ def test_reloads_do_what_their_plans_say_and_disturb_nothing_that_stays(pair: Cl
         assert (names(planned.steps, Do.ADD_ADDRESS), names(planned.steps, Do.REMOVE_ADDRESS)) == changed
         present = table_of(run_dir)
         assert names(planned.steps, Do.ADD_SERVER) == server_names(table, present, "to")
-        gone = {key: servers for key, servers in table.items() if key in present}  # the others go with their service
+        gone = {key: servers for key, servers in table.items() if key in present}  # other servers go with their service
         assert names(planned.steps, Do.DELETE_SERVER) == server_names(present, gone, "of")
         assert names(planned.steps, Do.DELETE_SERVICE) == set(table) - set(present)
     transfer.ending.set()

@@ -1,7 +1,7 @@
-"""Twenty changes of a master's file, each planned and then done under traffic: a plan that promises nothing bad keeps its word.
+"""Plan twenty changes to the master's configuration and apply each under traffic. No disruptive change may be predicted harmless.
 
-Clients hold connections to both servers and open new ones, while both directors are watched. ``relevo reload --former`` leads
-back after each change. With ``pytest -s`` the table is printed: what the plan said, and what clients met.
+Clients hold connections to both servers and open new ones while the test watches both directors. ``relevo reload --rollback``
+reverts each change. ``pytest -s`` prints a table of the predicted and the observed impact.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.netns.test_plan import VIP, addresses_of, come_from_outside
 pytestmark = [pytest.mark.slow, pytest.mark.full]
 
 WATCHED_S = 6.0
-"""Longer than a backup waits for its master, and than a check needs to fail."""
+"""Longer than both the master down interval and the time that a health check takes to fail."""
 HELD = 4
 NOTHING, NOTICED, NOT_KNOWN = "none of which clients notice", ": clients notice it", "not known whether clients notice it"
 
@@ -57,7 +57,7 @@ SCRIPT = "vrrp_script s { script /bin/false }\nvrrp_instance VI_1 {\n track_scri
 
 
 class Change(NamedTuple):
-    """An edit, the end of its plan, a part of what the plan says before, and whether clients or the other node feel it."""
+    """An edit, the plan's expected summary and detail text, and whether the edit affects clients or the peer."""
 
     name: str
     old: str
@@ -75,7 +75,7 @@ CHANGES = (
     Change("weights 1 → 3", "weight 1", "weight 3", NOTHING, "ends no connection"),
     Change("lb_algo wrr → lc", "lb_algo wrr", "lb_algo lc", NOTHING, "ends no connection"),
     Change("one weight 1 → 0", SECOND, SECOND.replace("weight 1", "weight 0"), NOTHING, "ends no connection"),
-    Change("a page that answers", "path /", "path /health", NOTHING, "asked once, and passed"),
+    Change("a path that exists", "path /", "path /health", NOTHING, "asked once, and passed"),
     Change("quorum 2, of 2", "protocol TCP", "protocol TCP\n quorum 2", NOTHING, "ends no connection"),
     Change("priority 150 → 120", "priority 150", "priority 120", NOT_KNOWN, "if a backup has more than 120"),
     Change("priority 150 → 90", "priority 150", "priority 90", NOT_KNOWN, "open connections end", felt=True),
@@ -92,7 +92,7 @@ CHANGES = (
 
 
 class Met(NamedTuple):
-    """What clients met, and who had the address."""
+    """The observed impact on clients, and the sequence of nodes that held the VIP."""
 
     lost: int
     failed: int
@@ -105,7 +105,7 @@ class Met(NamedTuple):
 
 
 class Pair:
-    """Two directors, of which the first is edited, and their client."""
+    """Two directors and their client. The first director's configuration is edited."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -117,7 +117,7 @@ class Pair:
         return subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=True).stdout
 
     def connect(self) -> socket.socket | None:
-        """Return a connection on which a server has answered."""
+        """Return a connection on which a server has responded, or ``None``."""
         with self.cluster.stage.inside(self.cluster.topology.client):
             sock = socket.socket()
         sock.settimeout(1.5)
@@ -134,7 +134,7 @@ class Pair:
 
     def masters(self) -> str:
         directors = zip(("one", "two"), self.cluster.topology.directors, strict=True)
-        return "+".join(name for name, director in directors if VIP in addresses_of(self.cluster, director)) or "nobody"
+        return "+".join(name for name, director in directors if VIP in addresses_of(self.cluster, director)) or "none"
 
     def is_as_at_first(self) -> bool:
         services = self.cluster.snapshot(self.master).balancer.services
@@ -154,7 +154,7 @@ class Pair:
                 alive = [sock for sock in alive if answers(sock)]
                 if (now := self.masters()) != masters[-1]:
                     masters.append(now)
-                time.sleep(0.05)  # the pace of the clients
+                time.sleep(0.05)  # limits the request rate
         assert reload.returncode == 0
         for sock in held:
             sock.close()
@@ -178,12 +178,12 @@ def pair(request: pytest.FixtureRequest, tmp_path: Path, namespaces: None) -> It
         yield Pair(cluster)
 
 
-def test_no_plan_says_nothing_of_a_change_that_clients_feel(pair: Pair) -> None:
+def test_no_disruptive_change_is_predicted_to_be_harmless(pair: Pair) -> None:
     original, wrong = pair.file.read_text(), []
-    # What clients feel of the others differs by plane: the promises are the same.
+    # The impact of the other changes depends on the data plane; the harmless ones are harmless on all.
     relayed = pair.cluster.snapshot(pair.master).balancer.plane == "proxy"
     for change in (change for change in CHANGES if change.verdict == NOTHING or not relayed):
-        wait_until(pair.is_as_at_first, 30.0, f"all is as at first before: {change.name}")
+        wait_until(pair.is_as_at_first, 30.0, f"the initial state is restored before: {change.name}")
         assert change.old in original
         pair.file.write_text(original.replace(change.old, change.new))
         plan = pair.relevo("plan")
@@ -192,11 +192,12 @@ def test_no_plan_says_nothing_of_a_change_that_clients_feel(pair: Pair) -> None:
         clients = f"{met.lost} of {HELD} held lost | {met.failed} of {met.opened} new failed | {' → '.join(met.masters)}"
         sys.stdout.write(f"| {change.name} | {last} | {clients} |\n")
         assert not (NOTHING in last and met.felt), f"{change.name}: {met}\n{plan}"
-        # A master that has preempted the other knows its priority, and then knows more. So does the ebpf plane of lb_kind.
+        # The plan is more certain if the master has preempted its peer and so has the peer's priority, and for lb_kind on the
+        # ebpf data plane.
         is_surer = change.name.startswith(("priority", "lb_kind")) and change.felt and NOTICED in last
         if not (change.verdict in last or is_surer) or change.says not in plan or met.felt != change.felt:
             wrong.append(f"{change.name}: {met}\n{plan}")
         if "0 changes" not in last:
-            pair.relevo("reload", "--former")
-            assert pair.relevo("plan", "--former").splitlines()[-1].startswith("0 changes")
+            pair.relevo("reload", "--rollback")
+            assert pair.relevo("plan", "--rollback").splitlines()[-1].startswith("0 changes")
     assert not wrong, "\n".join(wrong)

@@ -1,4 +1,4 @@
-"""Each situation in every face: status, health, metrics, a real Prometheus, the page, explain, events, the other node."""
+"""Each failure is reported consistently by status, health, metrics, Prometheus, the dashboard, explain, events and the peer."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ LIMIT_S = 40
 
 @pytest.fixture
 def scene(ebpf: None, article: Article, tmp_path: Path) -> Scene:
-    """The article's pair: synchronised, with directors that know each other, a dashboard each, and a Prometheus on the first."""
+    """The two-node NAT example with connection sync, heartbeats, a dashboard on each node, and Prometheus on the first."""
     written = []
     for number, file in enumerate(map(Path, FILES)):
         for name in (f"sync-{number}", "directors"):
@@ -60,12 +60,12 @@ def scene(ebpf: None, article: Article, tmp_path: Path) -> Scene:
     argv = [program("prometheus"), f"--config.file={tmp_path}/prometheus.yml", f"--storage.tsdb.path={tmp_path}/tsdb"]
     cluster.run_in(cluster.topology.directors[0], "prometheus", [*argv, "--web.listen-address=127.0.0.1:9090"], tmp_path / "log")
     made = Scene(cluster, tmp_path)
-    wait_until(lambda: answers(made), 30, "Prometheus answers")
+    wait_until(lambda: answers(made), 30, "Prometheus is ready")
     return made
 
 
 def answers(scene: Scene) -> bool:
-    """Whether Prometheus has started."""
+    """Return whether Prometheus is ready."""
     try:
         return get(scene, "http://127.0.0.1:9090/-/ready")[0] == HTTPStatus.OK
     except URLError:
@@ -86,26 +86,26 @@ def kinds(scene: Scene) -> set[Kind]:
 
 
 def alerts(scene: Scene, kind: Kind | None = None) -> set[str]:
-    """Return the alerts that fire, without those that say that they are of another kind."""
+    """Return the firing alerts, except those whose ``kind`` label differs from ``kind``."""
     found = json.loads(get(scene, "http://127.0.0.1:9090/api/v1/alerts")[1])["data"]["alerts"]
     firing = [alert["labels"] for alert in found if alert["state"] == "firing"]
     return {labels["alertname"] for labels in firing if kind is None or labels.get("kind", kind) == kind}
 
 
 def looks(scene: Scene) -> int:
-    """How often Prometheus has read the metrics of the director."""
+    """Return how often Prometheus has scraped the director in the last minute."""
     found = json.loads(get(scene, "http://127.0.0.1:9090/api/v1/query?query=count_over_time(relevo_build_info[1m])")[1])
     return sum(int(each["value"][1]) for each in found["data"]["result"])
 
 
 ROW = "{:<24} {:<9} {:<5} {:<7} {:<24} {:<22} {:<10} {}\n"
 CHOSEN = os.environ.get("RELEVO_SITUATIONS", "")
-"""A pattern for the names of those that are tried."""
+"""A regular expression that selects the scenarios to run."""
 
 
-def test_every_face_says_the_same(scene: Scene) -> None:
-    """With ``-s`` it prints the table."""
-    sys.stdout.write("\n" + ROW.format("situation", "status", "exit", "health", "metric", "alert", "other node", "page, explain"))
+def test_every_output_reports_the_same_problem(scene: Scene) -> None:
+    """With ``-s``, the test prints a table of the results."""
+    sys.stdout.write("\n" + ROW.format("scenario", "status", "exit", "health", "metric", "alert", "peer", "page, explain"))
     for name, situation in SITUATIONS.items():
         if re.search(CHOSEN, name):
             await_well(scene)
@@ -117,13 +117,13 @@ def test_every_face_says_the_same(scene: Scene) -> None:
 
 
 def await_well(scene: Scene) -> None:
-    """Wait until the last situation is over; what stays is named."""
+    """Wait until all problems are cleared. A failure lists those that remain."""
     with suppress(AssertionError):
         wait_until(lambda: not problems(scene), LIMIT_S, "all is well")
     assert [str(problem) for problem in problems(scene)] == []
 
 
-def test_a_dead_host_of_five_hundred_services_hides_none_of_four_other_problems(scene: Scene) -> None:
+def test_host_down_in_500_services_hides_none_of_four_other_problems(scene: Scene) -> None:
     five = {Kind.PIPE_FAILS, Kind.CHECK_NOT_RUN, Kind.TRACKER_FAILS, Kind.ALERTS_STUCK, Kind.SERVERS_DOWN}
     with one_host_and_four_others(scene):
         wait_until(lambda: sorted(len(problem.subjects) for problem in problems(scene)) == [1, 1, 1, 1, 500], 60, "five problems")
@@ -134,7 +134,7 @@ def test_a_dead_host_of_five_hundred_services_hides_none_of_four_other_problems(
         assert len(scene.relevo("status", "--problems").stdout.splitlines()) <= 11
 
 
-def test_a_cut_outlives_the_worker_that_holds_it_and_ends_with_its_cause(scene: Scene) -> None:
+def test_advert_loss_problem_survives_a_worker_restart_and_clears_with_its_cause(scene: Scene) -> None:
     def held() -> list[float | None]:
         return [held.since_at for held in scene.cluster.snapshot(scene.directors[0]).conditions if held.kind is Kind.ADVERTS_CUT]
 
@@ -142,13 +142,13 @@ def test_a_cut_outlives_the_worker_that_holds_it_and_ends_with_its_cause(scene: 
         return sum(router.adverts_sent for router in scene.cluster.snapshot(scene.directors[0]).director.instances)
 
     with adverts_lost_one_way(scene):
-        wait_until(held, LIMIT_S, "the master says that its adverts are lost")
+        wait_until(held, LIMIT_S, "the master reports that its adverts are lost")
         since = held()
         os.kill(scene.cluster.worker_pid(scene.directors[0], "director"), signal.SIGKILL)
-        wait_until(lambda: sent() < 5, LIMIT_S, "another worker")
-        wait_until(lambda: held() != since or sent() > 30, LIMIT_S, "longer than a dead worker's word counts")
+        wait_until(lambda: sent() < 5, LIMIT_S, "the VRRP process is restarted")
+        wait_until(lambda: held() != since or sent() > 30, LIMIT_S, "the dead worker's problems would have expired")
         assert held() == since
-    wait_until(lambda: not held(), 15, "they arrive again")
+    wait_until(lambda: not held(), 15, "the problem is cleared")
 
 
 def problems(scene: Scene) -> tuple[Condition, ...]:
@@ -156,14 +156,14 @@ def problems(scene: Scene) -> tuple[Condition, ...]:
 
 
 def row(scene: Scene, situation: Situation) -> tuple[object, ...]:
-    """Look at every face; each must have the problem, or none."""
+    """Check that every output reports the scenario's problem, or no problem for the healthy scenario."""
     kind = situation.kind
     if kind is None:
-        wait_until(lambda: looks(scene) > 3, 20, "Prometheus has looked at the director, and at its rules")
+        wait_until(lambda: looks(scene) > 3, 20, "Prometheus has scraped the director and evaluated its rules")
         assert alerts(scene) == set()
     else:
         wait_until(lambda: situation.alert in alerts(scene, kind), 20, f"Prometheus fires {situation.alert}")
-        wait_until(lambda: kind in measured(scene), 10, "the metric has it")
+        wait_until(lambda: kind in measured(scene), 10, "the metric reports the problem")
     said = next((problem for problem in problems(scene) if problem.kind is kind), None)
     assert (said is None) == (kind is None)
     head = f"{said.level.upper()} {said.subject} {said.kind.sentence}" if said else "ll is well"
@@ -174,7 +174,7 @@ def row(scene: Scene, situation: Situation) -> tuple[object, ...]:
     assert head in html.unescape(re.sub("<[^>]+>", "", get(scene, HERE)[1]))
     assert {problem["kind"] for problem in json.loads(health)["problems"]} >= ({kind} if kind else set())
     assert status == (HTTPStatus.SERVICE_UNAVAILABLE if level == "critical" else HTTPStatus.OK)
-    if kind is not Kind.FLAPPING:  # whose FAULT comes and goes between two questions
+    if kind is not Kind.FLAPPING:  # the FAULT state can change between two queries
         assert level == (said.level if said else "ok")
         assert command.returncode == {"ok": 0, "warning": 3, "critical": 4}[level], command
         look_from_the_other(scene, situation, level)
@@ -184,7 +184,7 @@ def row(scene: Scene, situation: Situation) -> tuple[object, ...]:
 
 
 def look_for_reasons(scene: Scene, said: Condition) -> None:
-    """``explain`` knows the subject and says the cause, and the history has the beginning."""
+    """Check that ``explain`` accepts the subject and gives the cause, and that the event log has the problem."""
     explained = scene.relevo("explain", said.subject)
     assert explained.returncode == 0, explained
     if said.kind in TOLD_AS_CHANGES:
@@ -201,10 +201,12 @@ def look_from_the_other(scene: Scene, situation: Situation, level: str) -> None:
     def worst() -> str:
         return "".join(map(str, problems(scene)[:1]))[:20]
 
-    if situation.other == "hears it":
-        wait_until(lambda: heard() == [(level, worst())], LIMIT_S, "the other director hears how this one is")
-    elif situation.other == "misses it":
-        wait_until(lambda: scene.cluster.snapshot(scene.directors[1]).balancer.silent_directors, LIMIT_S, "the other misses it")
+    if situation.other == "reports it":
+        wait_until(lambda: heard() == [(level, worst())], LIMIT_S, "the peer reports this node's health")
+    elif situation.other == "loses contact":
+        wait_until(
+            lambda: scene.cluster.snapshot(scene.directors[1]).balancer.silent_directors, LIMIT_S, "the peer loses contact"
+        )
     else:
         assert not scene.cluster.running(scene.directors[1].name)
 

@@ -1,4 +1,4 @@
-"""A real Prometheus scrapes a director; the board and the alert rules ask for series that exist."""
+"""A real Prometheus scrapes a node. Every series that the Grafana dashboard and the alert rules query exists."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ EXPORTER = """
     keepalived_authentication_failure_total keepalived_priority_zero_received_total keepalived_priority_zero_sent_total
     keepalived_script_status keepalived_script_state
 """
-"""Every series of mehdy/keepalived-exporter that boards for keepalived ask for."""
+"""Every series of mehdy/keepalived-exporter that Grafana dashboards for keepalived query."""
 CONFIGURATION = """
 global: {scrape_interval: 1s}
 scrape_configs:
@@ -46,7 +46,7 @@ def get(cluster: Cluster, machine: Host, url: str) -> bytes:
         return bytes(answer.read())
 
 
-def test_the_alert_rules_say_what_they_should() -> None:
+def test_alert_rules_pass_promtool_checks_and_tests() -> None:
     promtool("check", "rules", "alerts.yml")
     promtool("test", "rules", "alerts.test.yml")
 
@@ -54,9 +54,7 @@ def test_the_alert_rules_say_what_they_should() -> None:
 @pytest.mark.slow
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
-def test_a_real_prometheus_finds_every_series_of_the_board_the_rules_and_keepalived_s_exporters(
-    article: Article, tmp_path: Path
-) -> None:
+def test_prometheus_finds_every_series_of_the_dashboard_rules_and_keepalived_exporter(article: Article, tmp_path: Path) -> None:
     files = with_web(tmp_path)
     for file in map(Path, files):
         file.write_text(file.read_text().replace("listen 127.0.0.1\n", "listen 127.0.0.1\n    keepalived_metrics\n"))

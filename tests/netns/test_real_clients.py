@@ -1,6 +1,6 @@
-"""Real clients for a few seconds each, by the ebpf and the proxy plane to real servers, in both families.
+"""Real clients (curl, openssl, dig, iperf3) against real servers, through the ebpf and proxy data planes, over IPv4 and IPv6.
 
-What is not installed is skipped by name.
+If a program is not installed, its tests are skipped with a message that names it.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ SERVICE: Final = {4: VIRTUAL, 6: VIRTUAL_6}
 SERVERS: Final = {4: ("10.2.0.11", "10.2.0.12"), 6: ("fd00:2::11", "fd00:2::12")}
 WEB, TLS, DNS, IPERF = 80, 443, 53, 5201
 PORTS: Final = {WEB: 8080, TLS: 8443, DNS: 5353, IPERF: 5201}
-"""What clients ask for, and where servers are."""
+"""Maps each virtual port to the port of the real servers."""
 NAME: Final = "www.example.org"
 LARGE: Final = 32 << 20
 SMALL: Final = 300
@@ -44,7 +44,7 @@ QUERIES: Final = 40
 FIRST_CLIENT: Final = 20_000
 """Source port of the first query."""
 LIMIT_S: Final = 60
-"""Of one client: it takes two seconds, and ten on a busy machine."""
+"""Timeout for one client run, which takes two seconds, or ten on a loaded host."""
 
 NGINX = """
 {user} daemon off; worker_processes 1; pid {folder}/nginx.pid; error_log {folder}/error.log crit;
@@ -65,7 +65,7 @@ http {{
 
 
 class Table(Protocol):
-    """A plane, as far as it matters here."""
+    """The part of the data plane interface that these tests use."""
 
     def apply(self, *operations: Operation) -> list[Refused]:
         """Change the table."""
@@ -78,13 +78,13 @@ def url(scheme: str, family: int, path: str) -> str:
 
 
 class Clients:
-    """The client's machine."""
+    """Runs programs on the client host."""
 
     def __init__(self, network: Network) -> None:
         self._network = network
 
     def run(self, name: str, *words: str, given: str = "") -> str:
-        """Run an installed program; return what it says. It fails with what it reports."""
+        """Run an installed program and return its output. If it fails, the assertion message contains the output."""
         command = [program(name), *words]
         with self._network.inside("client"):
             done = subprocess.run(command, input=given, capture_output=True, text=True, timeout=LIMIT_S, check=False)
@@ -116,7 +116,7 @@ def on_proxy(network: Network, folder: Path) -> Iterator[Table]:
 
 @pytest.fixture(scope="module", params=["ebpf", "proxy"])
 def plane(request: pytest.FixtureRequest, network: Network, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Table]:
-    """A plane with the services, two servers each; iperf3, whose connections belong together, has one."""
+    """A data plane with two servers per service. iperf3 has only one, because its connections must reach the same server."""
     if request.param == "ebpf":
         request.getfixturevalue("ebpf")
         opened: contextlib.AbstractContextManager[Table] = running(network, f"clients-{os.getpid()}")
@@ -146,7 +146,7 @@ def clients(network: Network, plane: Table) -> Clients:
 
 @contextlib.contextmanager
 def serving(network: Network, command: list[str], port: int) -> Iterator[None]:
-    """Run a server, which listens on ``port`` of every server's address, for the time of the context."""
+    """Run a server that listens on ``port`` of every server address for the duration of the context."""
     with network.inside("servers"):
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
@@ -160,7 +160,7 @@ def serving(network: Network, command: list[str], port: int) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def site(network: Network, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """nginx, plain and with TLS, on every server's address; its folder."""
+    """nginx with HTTP and HTTPS on every server address; yields its directory."""
     nginx, openssl = program("nginx"), program("openssl")
     folder = tmp_path_factory.mktemp("site")
     (folder / "files").mkdir()
@@ -181,7 +181,7 @@ def site(network: Network, tmp_path_factory: pytest.TempPathFactory) -> Iterator
 
 
 def served(folder: Path) -> Counter[str]:
-    """How many answers each server gave, of those that curl wrote into a folder: which must be one for each number."""
+    """Count the responses per server in curl's output directory, and check that each request got its own response."""
     found: Counter[str] = Counter()
     for number in range(1, SMALL + 1):
         server, path = (folder / str(number)).read_text().split()
@@ -192,14 +192,14 @@ def served(folder: Path) -> Counter[str]:
 
 @families
 @pytest.mark.parametrize("scheme", ["http", "https"])
-def test_curl_gets_a_large_file_byte_by_byte(clients: Clients, site: Path, tmp_path: Path, scheme: str, family: int) -> None:
+def test_curl_downloads_a_large_file_intact(clients: Clients, site: Path, tmp_path: Path, scheme: str, family: int) -> None:
     certificate = str(site / "certificate.pem")
     clients.curl("--http1.1", "--cacert", certificate, "-o", str(tmp_path / "got"), url(scheme, family, "/files/large"))
     assert (tmp_path / "got").read_bytes() == (site / "files" / "large").read_bytes()
 
 
 @families
-def test_curl_has_every_small_answer_and_servers_take_turns(clients: Clients, site: Path, tmp_path: Path, family: int) -> None:
+def test_curl_gets_every_small_response_in_round_robin(clients: Clients, site: Path, tmp_path: Path, family: int) -> None:
     wanted = url("http", family, f"/who/[1-{SMALL}]")
     clients.curl("-Z", "--parallel-max", "20", "-H", "Connection: close", "-o", f"{tmp_path}/#1", wanted)
     assert served(tmp_path) == dict.fromkeys(SERVERS[family], SMALL // 2)
@@ -222,7 +222,7 @@ def test_openssl_verifies_the_server_behind_the_service(clients: Clients, site: 
 
 
 def answer_queries(sock: socket.socket, address: str) -> None:
-    """Be a name server on a socket: every name has the address of the server itself."""
+    """Run a DNS server on a socket. Every name resolves to the server's own address."""
     octets = socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
     kind = 28 if ":" in address else 1
     with contextlib.suppress(OSError):
@@ -251,13 +251,13 @@ def name_servers(network: Network) -> Iterator[None]:
 
 @families
 @pytest.mark.usefixtures("name_servers")
-def test_dig_has_an_answer_to_every_query(clients: Clients, family: int) -> None:
+def test_dig_gets_an_answer_to_every_query(clients: Clients, family: int) -> None:
     kind = "AAAA" if family == 6 else "A"
     options = ["+noall", "+answer", "+noedns", "+tries=1", "+time=10"]
     names = [f"name-{number}.example.org" for number in range(QUERIES)]
     rows = []
     for number, name in enumerate(names):
-        # Each from a port of its own: dig takes one at random, and the same one again is the same client, which keeps its server.
+        # Use distinct source ports. dig picks random ones, and a repeated port is the same flow, which keeps its server.
         source = f"{'::' if family == 6 else '0.0.0.0'}#{FIRST_CLIENT + number}"
         rows += [
             line.split() for line in clients.run("dig", "-b", source, f"@{SERVICE[family]}", *options, name, kind).splitlines()
@@ -268,13 +268,13 @@ def test_dig_has_an_answer_to_every_query(clients: Clients, family: int) -> None
 
 @pytest.fixture
 def iperf(network: Network, plane: Table, family: int) -> Iterator[Callable[..., dict[str, dict[str, float]]]]:
-    """A run of iperf3: what it sums up at its end. Its server answers datagrams from any address, unless it is bound to one."""
+    """A function that runs iperf3 and returns its summary. The server is bound, or it would reply to UDP from any address."""
     command = [program("iperf3"), "-s", "-B", SERVERS[family][0], "-p", str(PORTS[IPERF])]
 
     def run(*words: str) -> dict[str, dict[str, float]]:
         for _ in range(50):
             said = json.loads(Clients(network).run("iperf3", "-c", SERVICE[family], "-p", str(IPERF), "-J", *words))
-            if "busy" not in said.get("error", ""):  # with the end of the test before this one
+            if "busy" not in said.get("error", ""):  # the server is still finishing the previous run
                 break
         assert "error" not in said, said["error"]
         ended: dict[str, dict[str, float]] = said["end"]
@@ -291,7 +291,7 @@ def iperf(network: Network, plane: Table, family: int) -> Iterator[Callable[...,
 
 
 def listens(network: Network, port: int) -> bool:
-    """Whether a server listens, without connecting to it: iperf3 would take that for its client."""
+    """Return whether a server listens on ``port``, without connecting: iperf3 would treat the connection as its client."""
     with network.inside("servers"):
         tables = [Path(f"/proc/thread-self/net/{name}").read_text() for name in ("tcp", "tcp6")]
     rows = [line.split() for table in tables for line in table.splitlines()]
@@ -299,16 +299,16 @@ def listens(network: Network, port: int) -> bool:
 
 
 @families
-def test_iperf3_gets_bytes_and_sends_them(iperf: Callable[..., dict[str, dict[str, float]]], family: int) -> None:
+def test_iperf3_transfers_tcp_in_both_directions(iperf: Callable[..., dict[str, dict[str, float]]], family: int) -> None:
     ended = iperf("-n", "32M", "-R")
     assert ended["sum_received"]["bytes"] >= 32 << 20
     ended = iperf("-n", "32M")
     assert ended["sum_sent"]["bytes"] >= 32 << 20
-    assert ended["sum_received"]["bytes"] > 8 << 20, "all but what is under way when the client has sent enough"
+    assert ended["sum_received"]["bytes"] > 8 << 20, "only data in flight at the end may be missing"
 
 
 @families
-def test_iperf3_has_nearly_all_of_its_datagrams(iperf: Callable[..., dict[str, dict[str, float]]], family: int) -> None:
+def test_iperf3_loses_few_udp_datagrams(iperf: Callable[..., dict[str, dict[str, float]]], family: int) -> None:
     ended = iperf("-u", "-b", "5M", "-l", "1200", "-t", "1")
     assert ended["sum"]["packets"] > 100
-    assert ended["sum"]["lost_percent"] < 20, "a busy machine loses some"
+    assert ended["sum"]["lost_percent"] < 20, "a loaded host may drop a few datagrams"

@@ -1,6 +1,6 @@
-"""A failover and a dead server on a running pair: both nodes are recorded, and replayed by somebody who has no network.
+"""Record both nodes during a failover and a server failure, and replay the recordings without a network.
 
-The command that replays runs in a namespace of its own, with nothing but a loopback interface that is down.
+The replay runs in its own network namespace, which has only a loopback interface that is down.
 """
 
 from __future__ import annotations
@@ -41,33 +41,33 @@ def replayed(file: Path) -> list[tuple[str, str, str]]:
 
 
 def events(cluster: Cluster, director: Host) -> set[tuple[str, str, str]]:
-    """What the daemon itself has told of its instances and servers."""
+    """Return the instance and server events that the daemon itself reported."""
     argv = relevo("events", "-j", "-n0", "--kind", "instance", "--kind", "server", "--run-dir", str(cluster.run_dir(director)))
     lines = subprocess.run(argv, capture_output=True, check=True, timeout=60).stdout.splitlines()
     found = (json.loads(line) for line in lines)
     return {(event["server"] or event["name"], event["state"], event["reason"]) for event in found}
 
 
-def test_both_nodes_tell_again_what_became_of_a_dead_master_and_a_dead_server(article: Article, tmp_path: Path) -> None:
+def test_replay_reproduces_a_master_crash_and_a_server_failure_on_both_nodes(article: Article, tmp_path: Path) -> None:
     cluster = article()
     master, backup = cluster.topology.directors
     server = cluster.topology.servers[0]
     cluster.stop_service(server, next(service for service in server.services if service.port == 80))
     for director in (master, backup):
-        wait_until(lambda d=director: any(event[1] == "DOWN" for event in events(cluster, d)), 20, "the dead server is out")
+        wait_until(lambda d=director: any(event[1] == "DOWN" for event in events(cluster, d)), 20, "the server is down")
     cluster.crash_director(master)
     wait_for_state(cluster, backup, "MASTER")
     cluster.revive_director(master)
     wait_for_state(cluster, master, "MASTER")
     wait_for_state(cluster, backup, "BACKUP")
-    wait_until(lambda: any(event[1] == "DOWN" for event in events(cluster, master)), 20, "the dead server is out again")
+    wait_until(lambda: any(event[1] == "DOWN" for event in events(cluster, master)), 20, "the server is down again")
 
     told = {director.name: replayed(record(cluster, director, tmp_path / director.name)) for director in (master, backup)}
 
     dead = f"[{server.address}]:tcp:80"
     for director in (master, backup):
         assert (dead, "DOWN", "TCP_CHECK: connection refused") in told[director.name]
-        # A cause that was found out after a takeover is no decision of the node.
+        # Ignore the cause that is appended after a takeover: it is not a state machine decision.
         decided = {(name, state, reason.partition(" s: ")[0]) for name, state, reason in told[director.name]}
         assert {(name, state, reason.partition(" s: ")[0]) for name, state, reason in events(cluster, director)} <= decided
     instances = [(state, reason.partition(" for ")[0]) for name, state, reason in told[backup.name] if name == "VI_1"]
@@ -78,16 +78,16 @@ def test_both_nodes_tell_again_what_became_of_a_dead_master_and_a_dead_server(ar
     ]
 
 
-def test_a_worker_that_hangs_or_has_died_is_recorded_all_the_same(article: Article, tmp_path: Path) -> None:
+def test_hung_or_killed_worker_is_still_recorded(article: Article, tmp_path: Path) -> None:
     cluster = article()
     director = cluster.topology.directors[0]
     pid = cluster.worker_pid(director, "director")
     os.kill(pid, signal.SIGSTOP)
     hanging = replayed(record(cluster, director, tmp_path / "hanging"))
     os.kill(pid, signal.SIGKILL)
-    wait_until(lambda: cluster.worker_pid(director, "director") != pid, 10, "there is another worker")
+    wait_until(lambda: cluster.worker_pid(director, "director") != pid, 10, "the VRRP process is restarted")
     wait_for_state(cluster, director, "MASTER")
     instances = [state for name, state, _ in replayed(record(cluster, director, tmp_path / "dead")) if name == "VI_1"]
     assert [state for name, state, _ in hanging if name == "VI_1"] == ["BACKUP", "MASTER"]
     assert instances[:2] == ["BACKUP", "MASTER"]
-    assert instances[2:], "the successor has told of itself too"
+    assert instances[2:], "the new process is recorded too"

@@ -1,4 +1,4 @@
-"""A reload changes what the file changes, and a bad file changes nothing."""
+"""A reload applies only the differences in the configuration, and an invalid file changes nothing."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def web(cluster: Cluster) -> ServiceSnapshot:
 
 
 @on("loopback")
-def test_a_file_with_the_same_meaning_changes_nothing(cluster: Cluster) -> None:
+def test_equivalent_configuration_changes_nothing(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     before = cluster.snapshot(master)
     reload(cluster, lambda text: text + "\n# a comment\n")
@@ -54,7 +54,7 @@ def test_a_file_with_the_same_meaning_changes_nothing(cluster: Cluster) -> None:
     ids=["missing argument", "empty", "not text"],
 )
 @on("loopback")
-def test_a_bad_file_is_refused_with_a_log_line_and_changes_nothing(cluster: Cluster, edit: Callable[[str], str]) -> None:
+def test_invalid_configuration_is_rejected_logged_and_changes_nothing(cluster: Cluster, edit: Callable[[str], str]) -> None:
     master = cluster.topology.directors[0]
     servers = len(web(cluster).servers)
     reload(cluster, edit)
@@ -66,10 +66,10 @@ def test_a_bad_file_is_refused_with_a_log_line_and_changes_nothing(cluster: Clus
 
 
 @on("namespaces")
-def test_a_weight_reaches_the_plane_and_a_removed_server_leaves(cluster: Cluster) -> None:
+def test_reload_changes_a_weight_and_removes_a_server(cluster: Cluster) -> None:
     wait_until(lambda: all(s.in_plane for s in web(cluster).servers), 5.0, "the table is filled")
     reload(cluster, lambda text: text.replace("weight 2", "weight 7", 1))
-    wait_until(lambda: 7 in [s.weight for s in web(cluster).servers], 2.0, "the new weight")
+    wait_until(lambda: 7 in [s.weight for s in web(cluster).servers], 2.0, "the new weight is applied")
 
     def drop_second(text: str) -> str:
         head, _, tail = text.partition("real_server")
@@ -81,7 +81,7 @@ def test_a_weight_reaches_the_plane_and_a_removed_server_leaves(cluster: Cluster
 
 
 @on("namespaces")
-def test_an_address_can_be_added_while_master(cluster: Cluster) -> None:
+def test_reload_adds_a_vip_while_master(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     reload(
         cluster,
@@ -90,7 +90,7 @@ def test_an_address_can_be_added_while_master(cluster: Cluster) -> None:
             "virtual_ipaddress {\n        192.168.6.241" if "192.168" in text else "virtual_ipaddress {\n        127.0.6.241",
         ),
     )
-    wait_until(lambda: len(cluster.snapshot(master).director.instances[0].addresses) == 2, 2.0, "two addresses")
+    wait_until(lambda: len(cluster.snapshot(master).director.instances[0].addresses) == 2, 2.0, "the instance has two VIPs")
     assert state_of(cluster, master) == "MASTER"
     assert cluster.snapshot(backup).director.instances[0].became_master == 0
     if cluster.stage.name == "namespaces":
@@ -103,7 +103,7 @@ def test_an_address_can_be_added_while_master(cluster: Cluster) -> None:
 
 
 @on("loopback")
-def test_a_file_can_say_when_to_reload_and_another_shows_that_the_configuration_is_read(cluster: Cluster, tmp_path: Path) -> None:
+def test_reload_time_file_schedules_a_reload_and_reload_file_is_removed(cluster: Cluster, tmp_path: Path) -> None:
     master = cluster.topology.directors[0]
     times, marker = tmp_path / "at", tmp_path / "reading"
     settings = f"global_defs {{\n    reload_time_file {times}\n    reload_file {marker}\n"
@@ -113,5 +113,5 @@ def test_a_file_can_say_when_to_reload_and_another_shows_that_the_configuration_
     marker.write_text("to be read")
     times.write_text(time.strftime("%Y-%m-%d %H:%M:%SZ\n", time.gmtime(time.time() + 2)))
     wait_for_log(cluster, master, "Scheduling reload for")
-    wait_until(lambda: 6 in [s.weight for s in web(cluster).servers], 20.0, "the new weight")
+    wait_until(lambda: 6 in [s.weight for s in web(cluster).servers], 20.0, "the new weight is applied")
     wait_until(lambda: not marker.exists() and not times.exists(), 5.0, "both files are removed")

@@ -1,4 +1,4 @@
-"""An intruder in each process of a running daemon achieves nothing, and the daemon works: it becomes master."""
+"""Sandbox escape attempts fail in every process of a running daemon, and the daemon still becomes master."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def folder() -> Iterator[Path]:
 
 @contextmanager
 def namespace() -> Iterator[None]:
-    """A network of its own, with the loopback interface up."""
+    """Enter a new network namespace whose loopback interface is up."""
     own_bpf_file_system()
     made = NetworkNamespaces()
     made.make("intruder")
@@ -84,7 +84,7 @@ def namespace() -> Iterator[None]:
 
 
 def intruded(folder: Path, plane: str, expected: set[str], user: int | None = None) -> str:
-    """Run the daemon with its intruders until ``expected`` have tried; return its log."""
+    """Run the daemon until the ``expected`` processes have made their escape attempts; return its log."""
     (folder / "inside").mkdir(mode=0o777)
     files_in(folder / "inside")
     (folder / "conf").write_text(CONF.format(plane=plane))
@@ -96,8 +96,10 @@ def intruded(folder: Path, plane: str, expected: set[str], user: int | None = No
         environment["PYTHONPATH"] = str(Path(__file__).parents[2])
         with subprocess.Popen(argv, stderr=file, env={**os.environ, **environment}, user=user) as daemon:
             try:
-                wait_until(lambda: all(f"INTRUDER in {name} has tried" in log.read_text() for name in expected), 40.0, "tries")
-                wait_until(lambda: "Entering MASTER STATE" in log.read_text() or user is not None, 20.0, "a master")
+                wait_until(
+                    lambda: all(f"INTRUDER in {name} has tried" in log.read_text() for name in expected), 40.0, "all attempts"
+                )
+                wait_until(lambda: "Entering MASTER STATE" in log.read_text() or user is not None, 20.0, "MASTER state")
                 assert victim.poll() is None
                 lines = Path(f"/proc/{daemon.pid}/status").read_text().splitlines()
                 kept = int(next(line.split()[1] for line in lines if line.startswith("CapPrm")), 16)
@@ -125,7 +127,7 @@ def achieved(log: str) -> list[str]:
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
 @pytest.mark.parametrize("plane", ["proxy", "ebpf"])
-def test_as_root(folder: Path, plane: str) -> None:
+def test_escape_attempts_fail_when_started_as_root(folder: Path, plane: str) -> None:
     if os.geteuid() != 0:
         pytest.skip("not root")
     expected = {"director", "balancer", "mail", "compiler", *(["proxy"] if plane == "proxy" else [])}
@@ -135,11 +137,11 @@ def test_as_root(folder: Path, plane: str) -> None:
     assert "Traceback" not in log
 
 
-def test_as_an_ordinary_user(folder: Path) -> None:
-    """The director needs CAP_NET_ADMIN to set its address, which a user does not have; its process starts all the same."""
+def test_escape_attempts_fail_when_started_unprivileged(folder: Path) -> None:
+    """Without CAP_NET_ADMIN the VRRP process cannot add its VIP, but it still starts."""
     user = USER if os.geteuid() == 0 else None
     if user is not None and not runs_as(user):
-        pytest.skip("Python can be read by root alone")
+        pytest.skip("only root can read this Python installation")
     log = intruded(folder, "proxy", {"director", "balancer", "mail", "compiler", "proxy"}, user)
     assert achieved(log) == []
     assert "workers keep this user, which is not root" in log

@@ -27,24 +27,24 @@ def say(cluster: Cluster, service: str, server: str, mode: ServerMode) -> None:
 
 
 def weight_of(cluster: Cluster, address: str) -> int:
-    """The weight of a server in the plane, which is the same in all its services here."""
+    """Return a server's weight in the data plane. In these tests it is the same in all services."""
     services = cluster.snapshot(cluster.topology.directors[0]).balancer.services
     return next(each.weight for service in services for each in service.servers if each.address == address)
 
 
 @on("namespaces")
-def test_connections_to_a_server_that_drains_go_on_and_new_ones_go_elsewhere(cluster: Cluster) -> None:
+def test_drain_keeps_connections_and_sends_new_ones_to_other_servers(cluster: Cluster) -> None:
     director = cluster.topology.directors[0]
     client = Client(cluster.stage, cluster.topology.client)
     services = cluster.snapshot(director).balancer.services
     service = next(each for each in services if len(each.servers) > 1 and str(each.port).endswith("80"))
     web, drained, before = Endpoint(service.address, service.port), service.servers[0].address, service.servers[0].weight
-    wait_until(lambda: bool(client.who(web)), 15, "the service answers")
+    wait_until(lambda: bool(client.who(web)), 15, "the service responds")
     held = client.hold(web, 8)
     assert sum(each.active for s in cluster.snapshot(director).balancer.services for each in s.servers if each.address == drained)
     say(cluster, str(web), drained, ServerMode.DRAIN)
-    wait_until(lambda: weight_of(cluster, drained) == 0, 10, "the plane has weight 0")
-    assert len({client.who(web, number) for number in range(1, 13)}) == 1, "of clients that had no connection yet"
+    wait_until(lambda: weight_of(cluster, drained) == 0, 10, "the data plane has weight 0")
+    assert len({client.who(web, number) for number in range(1, 13)}) == 1, "new clients all reach the other server"
     assert all(still_alive(sock, web) for sock in held)
     command = [sys.executable, "-m", "relevo", "server", "--run-dir", str(cluster.run_dir(director))]
     waiting = subprocess.Popen([*command, str(web), drained, "drain", "--wait"], stdout=subprocess.PIPE, text=True)
@@ -55,24 +55,24 @@ def test_connections_to_a_server_that_drains_go_on_and_new_ones_go_elsewhere(clu
     assert waiting.returncode == 0
     assert out.splitlines()[-1] == "0 connections left"
     say(cluster, "all", drained, ServerMode.READY)
-    wait_until(lambda: weight_of(cluster, drained) == before, 15, "it has its weight again")
+    wait_until(lambda: weight_of(cluster, drained) == before, 15, "the weight is restored")
 
 
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
 @on("namespaces")
-def test_under_load_no_request_fails(cluster: Cluster) -> None:
+def test_drain_under_load_fails_no_request(cluster: Cluster) -> None:
     if cluster.stage.name != "namespaces":
-        pytest.skip("wrk has one address, which the loopback stage does not route")
+        pytest.skip("wrk has one address, which the loopback backend does not route")
     client = Client(cluster.stage, cluster.topology.client)
-    wait_until(lambda: bool(client.who(WEB)), 15, "the service answers")
-    with cluster.stage.inside(cluster.topology.client), netlink() as ip:  # answers to this address return by the director
+    wait_until(lambda: bool(client.who(WEB)), 15, "the service responds")
+    with cluster.stage.inside(cluster.topology.client), netlink() as ip:  # replies to this address return via the director
         source = cluster.stage.client_address(0)
         ip.route("add", dst=f"{WEB.address}/32", oif=index_of(ip, "eth0"), prefsrc=source)
     load = Load(cluster, WEB)
     for _ in range(2):
         say(cluster, str(WEB), DRAINED, ServerMode.DRAIN)
-        wait_until(lambda: weight_of(cluster, DRAINED) == 0, 10, "it drains")
+        wait_until(lambda: weight_of(cluster, DRAINED) == 0, 10, "the server is draining")
         say(cluster, str(WEB), DRAINED, ServerMode.READY)
-        wait_until(lambda: weight_of(cluster, DRAINED) != 0, 10, "it is ready")
+        wait_until(lambda: weight_of(cluster, DRAINED) != 0, 10, "the server is ready")
     assert load.finish() > 100

@@ -1,4 +1,4 @@
-"""keepalived's signals, which exporters and operators send."""
+"""The keepalived signals that exporters and operators send."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DUMPS = {
 
 @pytest.mark.parametrize("number", DUMPS, ids=lambda n: f"signal-{int(n)}")
 @on("loopback")
-def test_a_signal_for_a_dump_writes_a_private_file_and_the_daemon_runs_on(cluster: Cluster, number: int) -> None:
+def test_dump_signal_writes_a_private_file_and_the_daemon_keeps_running(cluster: Cluster, number: int) -> None:
     director = cluster.topology.directors[0]
     pid = cluster.snapshot(director).pid
     name, kind = DUMPS[number]
@@ -34,13 +34,13 @@ def test_a_signal_for_a_dump_writes_a_private_file_and_the_daemon_runs_on(cluste
 
 
 @on("loopback")
-def test_the_daemon_survives_the_signal_to_clear_statistics_and_signals_to_workers(cluster: Cluster) -> None:
+def test_clear_statistics_signal_and_signals_to_workers_stop_no_process(cluster: Cluster) -> None:
     director = cluster.topology.directors[0]
     before = cluster.snapshot(director)
     os.kill(before.pid, signal.SIGRTMAX - 1)
     for worker in before.workers:
         for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGRTMIN + 2, signal.SIGHUP):
             os.kill(worker.pid, number)
-    wait_until(lambda: "counters only grow" in cluster.log_text(director), 10.0, "the log says that it does not clear")
+    wait_until(lambda: "counters only grow" in cluster.log_text(director), 10.0, "the ignored signal is logged")
     after = cluster.snapshot(director)
     assert [(w.role, w.pid) for w in after.workers] == [(w.role, w.pid) for w in before.workers]

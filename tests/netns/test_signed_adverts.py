@@ -1,4 +1,4 @@
-"""Keys of adverts in files that only root can read: the director gets them, and a reload reads them again."""
+"""Advert keys in files that only root can read reach the VRRP process, and a reload reads them again."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 @pytest.fixture
 def key(tmp_path: Path) -> Path:
-    """The file with the key."""
+    """The path of the key file."""
     return tmp_path / "adverts.key"
 
 
 @pytest.fixture
 def pair(key: Path) -> Iterator[Pair]:
-    """Two directors that sign with it."""
+    """Two directors that sign their adverts with the key."""
     signing = f"auth_hmac {{\n        key 1 file:{key}\n        active_key 1\n    }}"
     made = Pair(("relevo", "relevo"), version=3, interval=0.1, more=signing)
     yield made
@@ -39,7 +39,7 @@ def reload(pair: Pair, node: Node) -> None:
     os.kill(pair.cluster.snapshot(node.host).pid, signal.SIGHUP)
 
 
-def test_an_instance_waits_for_its_key_and_then_knows_its_peer(pair: Pair, key: Path) -> None:
+def test_instance_waits_for_its_key_and_then_accepts_its_peer(pair: Pair, key: Path) -> None:
     high, low = pair.nodes
     pair.start(high)
     wait_for_log(pair.cluster, high.host, f"cannot read {key}")
@@ -47,7 +47,7 @@ def test_an_instance_waits_for_its_key_and_then_knows_its_peer(pair: Pair, key: 
     write(key, "hex:" + "5a" * 32)
     reload(pair, high)
     pair.wait_for_master(high)
-    key.chmod(0o644)  # a mistake, which costs nothing
+    key.chmod(0o644)  # insecure permissions must not interrupt service
     reload(pair, high)
     wait_for_log(pair.cluster, high.host, f"{key}: others may read the key; the former key is used")
     key.chmod(0o600)

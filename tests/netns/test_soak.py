@@ -1,4 +1,4 @@
-"""A short round of ``make soak`` on each plane, and faults that are put into the program on purpose: each is found."""
+"""A short run of ``make soak`` on each data plane, and a check that the soak test detects injected bugs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.soak import plan
 pytestmark = [pytest.mark.slow, pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 ROOT = Path(__file__).parents[2]
-pytestmark.append(pytest.mark.skipif(not Path("/dev/net/tun").exists(), reason="no TAP devices: /dev/net/tun is not there"))
+pytestmark.append(pytest.mark.skipif(not Path("/dev/net/tun").exists(), reason="no TAP devices: /dev/net/tun does not exist"))
 
 
 def soak(*options: str) -> subprocess.CompletedProcess[str]:
@@ -23,7 +23,7 @@ def soak(*options: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=500, check=False)
 
 
-def test_a_seed_is_the_same_rounds_always() -> None:
+def test_seed_always_generates_the_same_rounds() -> None:
     first, again = (list(islice(plan.rounds(7), 100)) for _ in range(2))
     assert first == again
     assert {fault.kind for each in first for fault in each.faults} == set(plan.KINDS.values())
@@ -32,8 +32,8 @@ def test_a_seed_is_the_same_rounds_always() -> None:
 
 
 @pytest.mark.parametrize(("plane", "rounds"), [("ebpf", "11,19,69"), ("proxy", "14,16")])
-def test_after_faults_everything_is_as_usual(plane: str, rounds: str) -> None:
-    """The rounds are those that found something once: two masters, a node that is cut off, a second master that is killed."""
+def test_cluster_recovers_after_faults(plane: str, rounds: str) -> None:
+    """These rounds have found bugs: a split brain, an isolated node, and a competing master that is killed."""
     if plane == "ebpf" and ebpf.unavailable_reason():
         pytest.skip(f"ebpf: {ebpf.unavailable_reason()}")
     done = soak("--seeds", "3", "--plane", plane, "--rounds", rounds)
@@ -44,11 +44,11 @@ def test_after_faults_everything_is_as_usual(plane: str, rounds: str) -> None:
     ("breakage", "plane", "violation"),
     [
         ("keeps_the_address", "proxy", "addresses: "),
-        ("loses_notifications", "proxy", "scripts were told last: "),
-        ("no_announcement", "ebpf", "without an answer"),
+        ("loses_notifications", "proxy", "last notified states: "),
+        ("no_announcement", "ebpf", "without a response"),
     ],
 )
-def test_a_fault_of_the_program_is_found(breakage: str, plane: str, violation: str) -> None:
+def test_injected_bug_is_detected(breakage: str, plane: str, violation: str) -> None:
     if plane == "ebpf" and ebpf.unavailable_reason():
         pytest.skip(f"ebpf: {ebpf.unavailable_reason()}")
     done = soak("--seeds", "5", "--plane", plane, "--rounds", "13", "--settle", "8", "--break", breakage)

@@ -1,4 +1,4 @@
-"""``relevo top`` in a real terminal, with a thousand servers and a daemon that dies under it."""
+"""``relevo top`` in a real terminal, with a thousand servers and a daemon that is killed while it runs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SERVER = "    real_server 127.0.{}.{} 9 {{\n        TCP_CHECK {{\n            re
 
 
 class Terminal:
-    """A terminal of tmux."""
+    """A tmux terminal."""
 
     def __init__(self, socket: Path, command: list[str], columns: int = 160, rows: int = 40) -> None:
         self._tmux = [program("tmux"), "-S", str(socket), "-f", "/dev/null"]
@@ -42,7 +42,7 @@ class Terminal:
         return text in self._run("capture-pane", "-p")
 
     def colours(self) -> str:
-        """Return the screen, with the codes of its colours."""
+        """Return the screen with its colour escape sequences."""
         return self._run("capture-pane", "-e", "-p")
 
     def close(self) -> None:
@@ -61,32 +61,32 @@ def daemon(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-def test_a_thousand_servers_are_shown_and_what_is_known_stays_when_the_daemon_dies(
+def test_top_shows_a_thousand_servers_and_keeps_the_last_state_when_the_daemon_dies(
     daemon: subprocess.Popen[bytes], tmp_path: Path
 ) -> None:
-    wait_until((tmp_path / "run" / "control.sock").exists, 20, "the daemon is there")
+    wait_until((tmp_path / "run" / "control.sock").exists, 20, "the control socket exists")
     command = [sys.executable, "-m", "relevo", "top", "-d", "0.2", "--run-dir", str(tmp_path / "run")]
     terminal = Terminal(tmp_path / "tmux", command)
     try:
-        # Until then rows change places, and a question is asked again because other servers remain.
+        # Until all checks have run, rows are reordered, and a prompt is repeated because the remaining capacity changes.
         wait_until(lambda: terminal.shows(f"{SERVERS} of {SERVERS} servers fail"), 60, "every server has been checked")
         wait_until(lambda: terminal.shows("127.0.0.1:9 "), 10, "the servers are shown")
         terminal.press("End")
-        wait_until(lambda: terminal.shows("127.0.3.250:9"), 10, "the last one is shown")
+        wait_until(lambda: terminal.shows("127.0.3.250:9"), 10, "the last server is shown")
         terminal.press("Enter")
-        wait_until(lambda: terminal.shows("TCP_CHECK 127.0.3.250:9 fails"), 30, "why it is down")
+        wait_until(lambda: terminal.shows("TCP_CHECK 127.0.3.250:9 fails"), 30, "the reason is shown")
         terminal.press("Enter", "/", "2.17", "Enter")
-        wait_until(lambda: terminal.shows("127.0.2.17:9") and not terminal.shows("127.0.0.1:9 "), 10, "the search")
+        wait_until(lambda: terminal.shows("127.0.2.17:9") and not terminal.shows("127.0.0.1:9 "), 10, "the search filters")
         terminal.press("d")
-        wait_until(lambda: terminal.shows("no new connections?"), 10, "the question")
+        wait_until(lambda: terminal.shows("no new connections?"), 10, "the confirmation prompt is shown")
         terminal.press("y")
-        wait_until(lambda: terminal.shows("drained by"), 10, "the order")
+        wait_until(lambda: terminal.shows("drained by"), 10, "the override is shown")
         terminal.press("u", "y")
-        wait_until(lambda: terminal.shows(":9: ready") and not terminal.shows("drained by"), 10, "the end of the order")
+        wait_until(lambda: terminal.shows(":9: ready") and not terminal.shows("drained by"), 10, "the override is cleared")
         daemon.kill()
-        wait_until(lambda: terminal.shows("what follows is old") and terminal.shows("127.0.2.17:9"), 15, "the end of the daemon")
+        wait_until(lambda: terminal.shows("what follows is old") and terminal.shows("127.0.2.17:9"), 15, "stale data is marked")
         terminal.press("q")
-        wait_until(lambda: not (tmp_path / "tmux").exists() or not alive(terminal), 10, "the end of relevo top")
+        wait_until(lambda: not (tmp_path / "tmux").exists() or not alive(terminal), 10, "relevo top exits")
     finally:
         terminal.close()
 

@@ -1,4 +1,4 @@
-"""A worker that dies moves no address, and only its own work is interrupted."""
+"""A worker crash causes no failover, and interrupts only that worker's function."""
 
 from __future__ import annotations
 
@@ -23,37 +23,37 @@ def web(cluster: Cluster) -> Endpoint:
 
 
 @pytest.mark.parametrize("role", ["director", "balancer", "proxy"])
-def test_a_killed_worker_is_back_within_a_second(cluster: Cluster, role: str) -> None:
+def test_killed_worker_is_restarted_within_a_second(cluster: Cluster, role: str) -> None:
     master, backup = cluster.topology.directors
     if role == "proxy" and cluster.snapshot(master).balancer.plane != "proxy":
-        pytest.skip("this plane has no process")
+        pytest.skip("this data plane has no process")
     former = cluster.worker_pid(master, role)
     prober = Prober(Client(cluster.stage, cluster.topology.client), web(cluster), 0.01)
     with prober.running() as watch:
-        wait_until(lambda: len(watch.answers) > 0, 5.0, "the first answers")
+        wait_until(lambda: len(watch.answers) > 0, 5.0, "the service responds")
         os.kill(former, signal.SIGKILL)
         took = wait_until(lambda: cluster.worker_pid(master, role) != former, 1.0, f"a new {role} worker")
-        wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "it answers")
-        time.sleep(1.5)  # a request without an answer has failed by then
+        wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "all workers respond")
+        time.sleep(1.5)  # an unanswered request has timed out by then
     assert state_of(cluster, master) == "MASTER"
     assert state_of(cluster, backup) == "BACKUP"
-    assert cluster.snapshot(backup).director.instances[0].became_master == 0, "the backup took over meanwhile"
-    assert watch.longest_gap_s() < 1.0, f"{role}: no answer for {watch.longest_gap_s():.2f} s"
+    assert cluster.snapshot(backup).director.instances[0].became_master == 0, "the backup took over"
+    assert watch.longest_gap_s() < 1.0, f"{role}: no response for {watch.longest_gap_s():.2f} s"
     if role != "proxy":
         assert watch.failed == 0, f"{role}: {watch.failed} of {watch.sent} requests failed"
     assert "Traceback" not in cluster.log_text(master)
     assert took < 1.0
 
 
-def test_the_address_stays_while_the_director_worker_is_replaced(cluster: Cluster) -> None:
+def test_vip_stays_while_the_vrrp_process_is_restarted(cluster: Cluster) -> None:
     if not isinstance(cluster.stage, Namespaces):
-        pytest.skip("a loopback address is everywhere")
+        pytest.skip("the loopback backend does not add or remove VIPs")
     import pyroute2
 
     master = cluster.topology.directors[0]
 
     def set_at() -> list[int]:
-        """When the kernel got the address, in hundredths of a second: it forgets that with the address."""
+        """Return the VIP's creation timestamp, in hundredths of a second. It changes if the VIP is removed and added again."""
         with cluster.stage.inside(master), pyroute2.IPRoute() as ip:
             found = [m for m in ip.get_addr() if m.get_attr("IFA_LOCAL") == "192.168.6.240"]
         return [m.get_attr("IFA_CACHEINFO")["cstamp"] for m in found]
@@ -64,28 +64,28 @@ def test_the_address_stays_while_the_director_worker_is_replaced(cluster: Cluste
         former = cluster.worker_pid(master, "director")
         os.kill(former, signal.SIGKILL)
         wait_until(lambda former=former: cluster.worker_pid(master, "director") != former, 1.0, "a new worker")
-        wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "it answers")
+        wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "all workers respond")
         wait_until(lambda: state_of(cluster, master) == "MASTER", 1.0, "master again")
-    assert set_at() == before, "the address was removed for a moment"
+    assert set_at() == before, "the VIP was briefly removed"
 
 
-def test_workers_end_with_a_killed_supervisor_and_the_peer_takes_over(cluster: Cluster) -> None:
+def test_workers_exit_with_a_killed_supervisor_and_the_peer_takes_over(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     snapshot = cluster.snapshot(master)
     os.kill(snapshot.pid, signal.SIGKILL)
     wait_until(lambda: state_of(cluster, backup) == "MASTER", 6.0, "the backup takes over")
     workers = [w.pid for w in snapshot.workers]
-    wait_until(lambda: not any(os.path.exists(f"/proc/{pid}") for pid in workers), 3.0, "the workers end")
+    wait_until(lambda: not any(os.path.exists(f"/proc/{pid}") for pid in workers), 3.0, "the workers exit")
 
 
-def test_no_alert_is_sent_for_a_worker_that_is_replaced(cluster: Cluster) -> None:
+def test_worker_restart_sends_no_alert(cluster: Cluster) -> None:
     master = cluster.topology.directors[0]
-    wait_until(lambda: len(cluster.inbox(master)) >= 2, 5.0, "the mails of the start")
+    wait_until(lambda: len(cluster.inbox(master)) >= 2, 5.0, "the startup emails are delivered")
     before = len(cluster.inbox(master))
     former = cluster.worker_pid(master, "director")
     os.kill(former, signal.SIGKILL)
     wait_until(lambda: cluster.worker_pid(master, "director") != former, 1.0, "a new worker")
-    wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "it answers")
+    wait_until(lambda: all(w.answered for w in cluster.snapshot(master).workers), 1.0, "all workers respond")
     wait_until(lambda: state_of(cluster, master) == "MASTER", 1.0, "master again")
-    time.sleep(1.0)  # for a mail that must not come
+    time.sleep(1.0)  # allow time for an unexpected email
     assert len(cluster.inbox(master)) == before

@@ -1,7 +1,7 @@
-"""Chaos as a habit: a cluster in namespaces, faults drawn from a seed, and what must hold after each round of them.
+"""Soak test: inject seeded random faults into a cluster in network namespaces, and check invariants after each round.
 
-``python -m tests.soak --seeds 1,2 --minutes 30`` (``make soak``) runs it; ``--rounds 17-19`` runs some rounds of a seed again.
+Run it with ``python -m tests.soak --seeds 1,2 --minutes 30`` (``make soak``); ``--rounds 17-19`` repeats selected rounds.
 
-``plan`` draws the rounds, ``faults`` does what they say, ``rig`` is the cluster, ``wire`` its bad cables, ``invariants`` what
-must hold. ``breakages`` are faults that are put into the program on purpose: each must be found.
+``plan`` generates the rounds, ``faults`` injects them, ``rig`` is the cluster, ``lossy_link`` emulates unreliable links, and
+``invariants`` has the checks. ``injected_bugs`` contains deliberate bugs, each of which the soak test must detect.
 """

@@ -1,7 +1,7 @@
-"""``python -m tests.soak``: run the rounds of some seeds, and say what did not hold.
+"""``python -m tests.soak``: run the rounds of the given seeds, and report invariant violations.
 
-Results go to standard output, progress to standard error. Exit status: 0 if everything held, 1 if something did not, 2 for a
-wrong command line.
+Results go to standard output, and progress to standard error. The exit status is 0 without violations, 1 with violations, and 2
+for an invalid command line.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ PROBE_S = 0.05
 
 @dataclass(slots=True)
 class Report:
-    """What the rounds of a seed showed."""
+    """The results of one seed."""
 
     rounds: int = 0
     faults: Counter[str] = field(default_factory=Counter)
@@ -40,15 +40,15 @@ class Report:
     violations: list[str] = field(default_factory=list)
     held: int = 0
     lost: int = 0
-    """Connections that a round was allowed to lose."""
+    """Lost connections, including those that a round is allowed to lose."""
     longest_gap_s: float = 0.0
     settled_s: float = 0.0
     memory: dict[str, tuple[int, int]] = field(default_factory=dict)
-    """Of each role, what a process had when it was first measured, and the most that one ever had, kB."""
+    """For each process role, the first measured and the peak memory use in kB."""
 
 
 class Soak:
-    """Runs the rounds of a seed on one cluster; a violation makes a new one."""
+    """Runs the rounds of a seed on one cluster, which is rebuilt after a violation."""
 
     def __init__(self, seed: int, plane: str, settle_s: float) -> None:
         self.seed, self.plane, self._settle_s = seed, plane, settle_s
@@ -58,7 +58,7 @@ class Soak:
         self._samples: list[list[dict[str, Process]]] = [[], []]
 
     def run(self, chosen: Iterator[Round], until: float) -> Report:
-        """Run rounds until the time is over."""
+        """Run rounds until the deadline."""
         try:
             for each in chosen:
                 if time.monotonic() > until:
@@ -101,13 +101,13 @@ class Soak:
         return self._rig, []
 
     def _settle(self, rig: Rig) -> list[str]:
-        """Wait until everything is as usual, and stays so for a round of checks."""
+        """Wait until the cluster has recovered and stays healthy for a full health check cycle."""
         begun = time.monotonic()
         usual_since = None
         while usual_since is None or time.monotonic() - usual_since < invariants.STAYS_S:
             found = invariants.unusual(rig)
             if found and time.monotonic() - begun > self._settle_s:
-                return [f"{each} ({self._settle_s:.0f} s after everything was mended)" for each in found]
+                return [f"{each} ({self._settle_s:.0f} s after the last fault was reverted)" for each in found]
             usual_since = None if found else usual_since or time.monotonic()
             time.sleep(0.1)
         self.report.settled_s = max(self.report.settled_s, usual_since - begun)
@@ -133,24 +133,24 @@ class Soak:
             gap_s = seen.longest_gap_s()
             self.report.longest_gap_s = max(self.report.longest_gap_s, gap_s)
             if gap_s > invariants.longest_gap_s(now):
-                found.append(f"{name} without an answer for {gap_s:.1f} s")
+                found.append(f"{name} without a response for {gap_s:.1f} s")
         for lost in rig.lost():
             self.report.lost += 1
             if not invariants.may_lose(now, self.plane, lost):
                 found.append(f"a held connection was lost: {lost}")
         if not now.moves and invariants.transitions(rig) != before:
-            found.append("a router changed its state, and back")
+            found.append("a VRRP instance changed state unexpectedly")
         if not now.moves:
-            found += [f"though both directors live: {each}" for each in rig.told(begun)]
+            found += [f"peer event although both directors are up: {each}" for each in rig.told(begun)]
         for event in rig.problems(begun):
             self.report.conditions[invariants.kind_of(event)] += 1
-            found += [f"a false condition: {event.name} {event.reason}"] if invariants.is_false(event, now) else []
+            found += [f"spurious problem: {event.name} {event.reason}"] if invariants.is_false(event, now) else []
         logs = rig.logs()
         found += [f"{word} in the log" for word in ("Traceback", "exception was never retrieved") if word in logs]
         return found + self._measure(rig, now)
 
     def _do(self, rig: Rig, now: Round) -> None:
-        """Do the faults of a round, and mend them, each at its time."""
+        """Inject and revert the faults of a round at their scheduled times."""
         doings = [Doing(rig, fault) for fault in now.faults]
         steps = [(each.fault.at_s, each.begin) for each in doings]
         steps += [(each.fault.at_s + each.fault.lasts_s, each.mend) for each in doings]
@@ -175,30 +175,30 @@ class Soak:
 
 
 def numbers(text: str) -> list[int]:
-    """Read ``1,3-5``."""
+    """Parse a list of ranges such as ``1,3-5``."""
     parts = [part.partition("-") for part in text.split(",")]
     return [number for first, _, last in parts for number in range(int(first), int(last or first) + 1)]
 
 
 def plane_of(seed: int) -> str:
-    """Planes take turns; without eBPF there is one."""
+    """Alternate between the data planes; without eBPF, always use the proxy."""
     return "proxy" if seed % 2 == 0 or ebpf.unavailable_reason() else "ebpf"
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="make soak SOAK=", description="faults of every kind, and what must hold after them")
-    parser.add_argument("--seeds", type=numbers, default=[1], help="1,3-5; odd ones run on the ebpf plane, even ones on proxy")
-    parser.add_argument("--minutes", type=float, default=10.0, help="for each seed")
-    parser.add_argument("--rounds", type=numbers, help="run only these rounds of each seed")
-    parser.add_argument("--plane", choices=("ebpf", "proxy"), help="for every seed")
-    parser.add_argument(
-        "--settle", type=float, default=invariants.SETTLE_S, help="seconds after which everything must be as usual"
+    parser = argparse.ArgumentParser(
+        prog="make soak SOAK=", description="inject random faults and check that the cluster recovers"
     )
-    parser.add_argument("--break", dest="breakage", default="", help="put a fault into the program; see tests/soak/injected_bugs")
+    parser.add_argument("--seeds", type=numbers, default=[1], help="e.g. 1,3-5; odd seeds use ebpf, even seeds use proxy")
+    parser.add_argument("--minutes", type=float, default=10.0, help="duration per seed")
+    parser.add_argument("--rounds", type=numbers, help="run only these rounds of each seed")
+    parser.add_argument("--plane", choices=("ebpf", "proxy"), help="use this data plane for all seeds")
+    parser.add_argument("--settle", type=float, default=invariants.SETTLE_S, help="seconds within which the cluster must recover")
+    parser.add_argument("--break", dest="breakage", default="", help="inject a bug from tests/soak/injected_bugs")
     options = parser.parse_args()
-    reason = unavailable_reason() or ("" if os.geteuid() == 0 else "only root can")
+    reason = unavailable_reason() or ("" if os.geteuid() == 0 else "root is required")
     if reason:
-        print(f"soak: no cluster in namespaces: {reason}", file=sys.stderr)
+        print(f"soak: cannot create network namespaces: {reason}", file=sys.stderr)
         return 1
     if options.breakage:
         os.environ["RELEVO_BREAKAGE"], os.environ["PYTHONPATH"] = options.breakage, str(BREAKAGES)
@@ -217,13 +217,13 @@ def main() -> int:
 def print_report(seed: int, plane: str, report: Report) -> None:
     print(
         f"seed {seed}, {plane}: {report.rounds} rounds, {report.faults.total()} faults, {len(report.violations)} violations; "
-        f"{report.held} connections held, {report.lost} lost where that was allowed; longest time without an answer "
-        f"{report.longest_gap_s:.2f} s; as usual {report.settled_s:.1f} s after the last fault at the latest"
+        f"{report.held} connections held, {report.lost} lost where that was allowed; longest outage "
+        f"{report.longest_gap_s:.2f} s; slowest recovery after the last fault {report.settled_s:.1f} s"
     )
     print("  " + ", ".join(f"{name} {count}" for name, count in sorted(report.faults.items())))
-    print("  conditions: " + (", ".join(f"{kind} {count}" for kind, count in sorted(report.conditions.items())) or "none"))
+    print("  problems: " + (", ".join(f"{kind} {count}" for kind, count in sorted(report.conditions.items())) or "none"))
     for role, (first, largest) in report.memory.items():
-        print(f"  {role}: {first} kB at first, {largest} kB at most")
+        print(f"  {role}: {first} kB initially, {largest} kB peak")
     for violation in report.violations:
         print(f"  {violation}")
 

@@ -1,4 +1,4 @@
-"""What each kind of fault does, and how it is mended."""
+"""How each kind of fault is injected and reverted."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ WEB: Final = Service("http", 80)
 
 @dataclass(slots=True)
 class Doing:
-    """Does a fault, and later mends it. What it must remember between the two is here."""
+    """Injects a fault and later reverts it, and holds the state needed in between."""
 
     rig: Rig
     fault: Fault
     stopped: list[int] = field(default_factory=list)
 
     def begin(self) -> None:
-        """Do it."""
+        """Inject the fault."""
         BEGIN[self.fault.kind.name](self)
 
     def mend(self) -> None:
-        """Mend it."""
+        """Revert the fault."""
         MEND[self.fault.kind.name](self)
 
     @property
     def number(self) -> int:
         return self.fault.director
 
-    # -- cables and addresses ------------------------------------------------------------------------------------------
+    # -- links and addresses -------------------------------------------------------------------------------------------
 
     def _disorder(self) -> None:
         loss = Quality(duplicate=0.1 + 0.3 * self.fault.detail[0], delay_s=0.002, jitter_s=0.005 + 0.03 * self.fault.detail[1])
@@ -68,7 +68,7 @@ class Doing:
 
     def _steal(self) -> None:
         address = list(ROUTERS.values())[self.fault.detail[0] < 0.5]
-        with self.rig.link(self.number) as (ip, index), contextlib.suppress(Exception):  # it may not be here
+        with self.rig.link(self.number) as (ip, index), contextlib.suppress(Exception):  # the VIP may be on the peer
             ip.addr("del", index=index, address=address, prefixlen=24)
 
     # -- files and commands --------------------------------------------------------------------------------------------
@@ -164,7 +164,7 @@ ACTS: Final[dict[str, tuple[Act, Act]]] = {
     "disorder": (Doing._disorder, Doing._good),
     "loss": (Doing._loss, Doing._good),
     "silence": (lambda doing: doing._quality(Quality(silent=True)), Doing._good),
-    "deaf": (lambda doing: doing._quality(Quality(deaf=True)), Doing._good),
+    "partition": (lambda doing: doing._quality(Quality(deaf=True)), Doing._good),
     "unplug": (lambda doing: doing._plugged(False), lambda doing: doing._plugged(True)),
     "interface": (Doing._interface_down, Doing._network),
     "flush": (Doing._flush, Doing._network),

@@ -1,4 +1,4 @@
-"""What must hold: within a while after the last fault was mended, everything is as if nothing had been."""
+"""The soak test's invariants: the cluster must recover fully soon after the last fault is reverted."""
 
 from __future__ import annotations
 
@@ -15,32 +15,33 @@ from tests.soak.plan import Round
 from tests.soak.rig import HELD, PRIORITIES, ROUTERS, SERVERS, SYNCED, Process, Rig
 
 SETTLE_S: Final = 25.0
-"""Within it the cluster is as usual: checks, a full synchronisation, and the restart of a worker take seconds."""
+"""Time allowed for recovery. Health checks, a full connection sync and a worker restart each take seconds."""
 STAYS_S: Final = 2.5
-"""For so long it must stay as usual: a check that began while a server was out of reach fails within it."""
+"""How long the cluster must stay healthy. A check that started while a server was unreachable fails within this time."""
 ASKED: Final = 6
-"""Requests of each service, from as many clients."""
+"""The number of requests sent to each service, each from a different client."""
 CALM_GAP_S: Final = 1.0
-"""Longest time without an answer in a round in which no address may move and no server ends."""
+"""Longest allowed outage in a round without a failover or a server failure."""
 CLEAN: Final = {"power", "kill", "stop", "unplug", "silence", "interface", "flush", "gate", "priority", "failover", "worker"}
-"""Faults after which the other director is master within four intervals."""
+"""Faults after which the peer becomes master within four advert intervals."""
 CLEAN_GAP_S: Final = 2.0
-"""Longest time without an answer when one of them is all that happens."""
+"""Longest allowed outage if one of the ``CLEAN`` faults is the only fault in the round."""
 GAP_S: Final = 8.0
-"""What may come on top of the faults' own time in the others."""
+"""Outage allowed in all other rounds, in addition to the duration of the faults."""
 GROWTH_KB: Final = 1_500
-"""What a process may grow in a block of rounds: its heap's own breathing."""
+"""Memory growth allowed per process in a block of rounds, to cover normal heap fluctuation."""
 GROWTH_DESCRIPTORS: Final = 6
-"""What its sockets and files may, without those of relayed connections."""
+"""Allowed growth in file descriptors, excluding those of proxied connections."""
 GROWTH_CONNECTIONS: Final = HELD
-"""What relayed connections may: those that a service held when its address moved last until the kernel has probed their clients,
-which ended them at the other director."""
+"""Allowed growth in proxied connections. After a failover, the previous master keeps a service's connections until TCP keepalive
+detects that the clients have closed them on the peer.
+"""
 SETTLED: Final = 4
-"""Rounds of a block after which processes are measured."""
+"""The number of rounds at the start of a block before processes are measured."""
 COMPARED: Final = 4
-"""Rounds at both ends of what was measured."""
+"""The number of rounds to compare at each end of the measurement."""
 _LINK: Final = {"unplug", "interface", "flush", "power"}
-_APART: Final = {"loss", "silence", "deaf", "stall", "stall-worker"}
+_APART: Final = {"loss", "silence", "partition", "stall", "stall-worker"}
 CAUSES: Final = {
     Kind.TWO_MASTERS: {*_APART, "steal", "unplug"},
     Kind.ADVERTS_CUT: {*_APART, *_LINK},
@@ -49,16 +50,16 @@ CAUSES: Final = {
     Kind.KERNEL_REFUSES: _LINK,
     Kind.PLANE_LIMITED: _LINK,
     Kind.FLAPPING: {"worker"},
-    Kind.NOT_IN_FORCE: {"flush"},  # `directors`, opened anew by a reload while the node has no address
+    Kind.NOT_IN_FORCE: {"flush"},  # a reload reopens the `directors` socket while the node has no address
     Kind.TRACKER_FAILS: {"gate"},
     Kind.SYNC_INCOMPLETE: {*_APART, *_LINK},
     Kind.PROCESS_SILENT: {"stall", "stall-worker"},
 }
-"""The faults that make a condition true. One that begins in a round without any of them is false, as is any other kind."""
+"""The faults that can cause each problem. A problem is spurious if its kind is not listed or the round has none of its causes."""
 
 
 def kind_of(event: Event) -> Kind:
-    """Return the kind of the condition that an event is about."""
+    """Return the problem kind of an event."""
     why = event.why
     while why.kind not in set(Kind):
         why = why.values[0]
@@ -66,23 +67,23 @@ def kind_of(event: Event) -> Kind:
 
 
 def is_false(event: Event, now: Round) -> bool:
-    """Whether nothing in a round has caused the condition that an event tells of."""
+    """Return whether no fault in the round can have caused the event's problem."""
     return CAUSES.get(kind_of(event), set()).isdisjoint(fault.kind.name for fault in now.faults)
 
 
 def unusual(rig: Rig) -> list[str]:
-    """Return what differs from the usual: nothing when all is well."""
+    """Return the deviations from the healthy state."""
     found = []
     for number in (0, 1):
         try:
             found += [f"director-{number + 1}: {each}" for each in _of_director(rig, number, rig.snapshot(number))]
         except ControlError as error:
-            found.append(f"director-{number + 1}: does not answer: {error}")
-    if not found:  # asking a service that is not there takes seconds
+            found.append(f"director-{number + 1}: does not respond: {error}")
+    if not found:  # requests to an unavailable service take seconds to time out
         for name in ROUTERS:
             answered = [rig.answers(name) for _ in range(ASKED)]
             if not all(answered):
-                found.append(f"{name}: {answered.count('')} of {ASKED} requests without an answer")
+                found.append(f"{name}: {answered.count('')} of {ASKED} requests without a response")
     return found
 
 
@@ -90,29 +91,29 @@ def _of_director(rig: Rig, number: int, snapshot: Snapshot) -> Iterator[str]:
     expected = {"director", "balancer", "proxy"} if rig.plane == "proxy" else {"director", "balancer"}
     answering = {worker.role for worker in snapshot.workers if worker.answered}
     if answering != expected:
-        yield f"workers that answer: {', '.join(sorted(answering))}"
+        yield f"responding workers: {', '.join(sorted(answering))}"
     if snapshot.reload_error:
         yield f"reload: {snapshot.reload_error}"
     usual = {name: "MASTER" if PRIORITIES[name][number] > PRIORITIES[name][1 - number] else "BACKUP" for name in ROUTERS}
     states = {each.name: each.state for each in snapshot.director.instances}
     if states != usual:
-        yield f"routers: {states}"
+        yield f"VRRP states: {states}"
     if {each.base_priority for each in snapshot.director.instances} != {each[number] for each in PRIORITIES.values()}:
-        yield "the file's former priorities"
+        yield "the priorities differ from the configuration"
     addresses = {rig.directors[number].address, *(ROUTERS[name] for name, state in usual.items() if state == "MASTER")}
     if rig.addresses(number) != addresses:
         yield f"addresses: {rig.addresses(number)}"
     told = {name: rig.notified().get((number, name)) for name in ROUTERS}
     if told != usual:
-        yield f"scripts were told last: {told}"
+        yield f"last notified states: {told}"
     yield from _of_balancer(rig, snapshot)
-    yield from (f"a problem: {each}" for each in verdict(snapshot).problems)
+    yield from (f"problem: {each}" for each in verdict(snapshot).problems)
 
 
 def _of_balancer(rig: Rig, snapshot: Snapshot) -> Iterator[str]:
     balancer = snapshot.balancer
     if balancer.plane != rig.plane or balancer.plane_error:
-        yield f"plane {balancer.plane}: {balancer.plane_error}"
+        yield f"data plane {balancer.plane}: {balancer.plane_error}"
     seen = {}
     for service in balancer.services:
         if not service.up or service.uses_sorry_server:
@@ -124,18 +125,18 @@ def _of_balancer(rig: Rig, snapshot: Snapshot) -> Iterator[str]:
         yield f"servers: {seen}"
     if rig.plane == "ebpf":
         if balancer.sync is None or balancer.sync.problem:
-            yield f"synchronisation: {balancer.sync and balancer.sync.problem}"
+            yield f"connection sync: {balancer.sync and balancer.sync.problem}"
         elif SyncRole.BACKUP in balancer.sync.roles and not balancer.sync.in_sync:
-            yield "synchronisation: not in sync"
+            yield "connection sync: not in sync"
 
 
 def transitions(rig: Rig) -> dict[tuple[int, str], float]:
-    """Return since when each router of each director has its state."""
+    """Return the time of the last transition of each instance on each director."""
     return {(number, each.name): each.since_at for number in (0, 1) for each in rig.snapshot(number).director.instances}
 
 
 def longest_gap_s(done: Round) -> float:
-    """Return how long a service may be without an answer in a round."""
+    """Return the longest outage that is allowed in a round."""
     if not done.moves and not any(fault.kind.kills for fault in done.faults):
         return CALM_GAP_S
     if len(done.faults) == 1 and done.faults[0].kind.name in CLEAN:
@@ -144,7 +145,7 @@ def longest_gap_s(done: Round) -> float:
 
 
 def may_lose(done: Round, plane: str, lost: str) -> bool:
-    """Whether a round may have ended a connection to a server."""
+    """Return whether a round is allowed to lose this connection."""
     if any(fault.kind.kills for fault in done.faults):
         return True
     synced = plane == "ebpf" and lost.startswith(SYNCED)
@@ -152,9 +153,9 @@ def may_lose(done: Round, plane: str, lost: str) -> bool:
 
 
 def growth(samples: list[dict[str, Process]]) -> Iterator[str]:
-    """Yield the processes that grew over the rounds of a block. One that was replaced begins anew.
+    """Yield a message for each process that grew during a block. The measurement restarts when a process is replaced.
 
-    What it has at least in the last rounds is compared with what it had at most in the first: connections come and go.
+    Usage fluctuates with the connections, so the minimum of the last rounds is compared with the maximum of the first.
     """
     for role in samples[-1] if samples else ():
         same = [each[role] for each in samples[SETTLED:] if role in each and each[role].pid == samples[-1][role].pid]
@@ -168,7 +169,7 @@ def growth(samples: list[dict[str, Process]]) -> Iterator[str]:
         ):
             before, now = max(map(of, first)), min(map(of, last))
             if now > before + allowed:
-                yield f"{role} has {now} {what}, and had {before} {len(same)} rounds before"
+                yield f"{role} has {now} {what}, up from {before} {len(same)} rounds earlier"
 
 
 def _memory(process: Process) -> int:

@@ -1,6 +1,6 @@
-"""Cables that can be bad: a director's link is a pair of TAP devices, and a process carries the frames between them.
+"""Unreliable links: each director is connected through a pair of TAP devices, and a process forwards frames between them.
 
-Delay, jitter (which reorders), duplication and loss need no netem, which many kernels lack.
+This provides delay, jitter (which reorders frames), duplication and loss without netem, which many kernels do not have.
 """
 
 from __future__ import annotations
@@ -25,44 +25,44 @@ TUNSETIFF, TUNSETCARRIER = 0x400454CA, 0x400454E2
 IFF_TAP, IFF_NO_PI = 0x0002, 0x1000
 MTU_ROOM = 2048
 MOST_FRAMES = 5_000
-"""Frames that are under way at most; further ones are lost, as in a full queue."""
+"""Maximum number of frames in flight. Further frames are dropped, as by a full queue."""
 VRRP, SYNC_PORT = 112, 8848
 
 
 @dataclass(frozen=True, slots=True)
 class Quality:
-    """How a cable carries frames, both ways. Probabilities are 0 to 1, times seconds."""
+    """The impairments of a link, in both directions. Probabilities are from 0 to 1, and times are in seconds."""
 
     loss: float = 0.0
     duplicate: float = 0.0
     delay_s: float = 0.0
     jitter_s: float = 0.0
-    """Added to the delay, between 0 and this for each frame: those that follow closely change places."""
+    """Maximum random delay added to each frame. It reorders closely spaced frames."""
     silent: bool = False
-    """Carry nothing, but keep the carrier: a switch that hangs."""
+    """Drop all frames but keep the carrier up, like a hung switch."""
     deaf: bool = False
-    """Carry no adverts and no synchronisation: the directors do not hear each other, and clients reach both."""
+    """Drop only adverts and sync messages: the directors are partitioned, but clients reach both."""
 
 
 GOOD = Quality()
 
 
 def tap(name: str) -> int:
-    """Make a TAP device in the namespace of this thread; it lasts as long as the descriptor."""
+    """Create a TAP device in this thread's network namespace. It exists until the descriptor is closed."""
     descriptor = os.open("/dev/net/tun", os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
     fcntl.ioctl(descriptor, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TAP | IFF_NO_PI))
     return descriptor
 
 
 def of_directors(frame: bytes) -> bool:
-    """Whether a frame is what directors say to each other: an advert or a sync message over IPv4."""
+    """Return whether a frame is an IPv4 advert or sync message."""
     if frame[12:14] != b"\x08\x00" or len(frame) < 38:
         return False
     return frame[23] == VRRP or (frame[23] == socket.IPPROTO_UDP and int.from_bytes(frame[36:38], "big") == SYNC_PORT)
 
 
 class WiredNamespaces(Namespaces):
-    """The lab's namespaces, with the directors on cables that can be bad."""
+    """The namespaces lab backend, with the directors on unreliable links."""
 
     def __init__(self, seed: int) -> None:
         super().__init__()
@@ -72,7 +72,7 @@ class WiredNamespaces(Namespaces):
         self._control, self._theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
 
     def build(self, topology: Topology) -> Topology:
-        """Make the machines, and start what carries the frames."""
+        """Create the hosts, and start the forwarding process."""
         built = super().build(topology)
         self._pid = os.fork()
         if self._pid == 0:
@@ -101,11 +101,11 @@ class WiredNamespaces(Namespaces):
         self._ends[host.name] = (switch, machine)
 
     def set_quality(self, host: Host, quality: Quality) -> None:
-        """Have the cable of a director carry frames in another way from now on."""
+        """Change the impairments of a director's link."""
         self._control.send(json.dumps([list(self._ends).index(host.name), asdict(quality)]).encode())
 
     def set_link(self, host: Host, connected: bool) -> None:
-        """Pull a director's cable out, or put it back."""
+        """Disconnect or reconnect a director's link."""
         if host.name not in self._ends:
             super().set_link(host, connected)
             return
@@ -113,11 +113,11 @@ class WiredNamespaces(Namespaces):
             fcntl.ioctl(end, TUNSETCARRIER, struct.pack("i", connected))
 
     def _await_carrier(self, host: Host) -> None:
-        if host.name not in self._ends:  # a TAP device has its carrier at once
+        if host.name not in self._ends:  # a TAP device has a carrier immediately
             super()._await_carrier(host)
 
     def close(self) -> None:
-        """Stop what carries the frames, and remove the machines."""
+        """Stop the forwarding process, and remove the hosts."""
         if self._pid:
             os.kill(self._pid, 9)
             os.waitpid(self._pid, 0)
@@ -168,12 +168,12 @@ def _carry(cables: list[tuple[int, int]], control: socket.socket, chance: random
 def _read(descriptor: int) -> bytes | None:
     try:
         return os.read(descriptor, MTU_ROOM)
-    except OSError:  # nothing left, or the device is down
+    except OSError:  # no more frames, or the device is down
         return None
 
 
 def _write(descriptor: int, frame: bytes) -> None:
     try:
         os.write(descriptor, frame)
-    except OSError:  # the device is down, or has no room: the frame is lost
+    except OSError:  # the device is down or its queue is full: drop the frame
         pass

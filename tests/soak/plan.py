@@ -1,4 +1,4 @@
-"""What a seed means: rounds of faults, drawn before anything runs, so that a seed replays whatever the machine's speed."""
+"""Generate the rounds of faults for a seed. They do not depend on timing, so a seed is reproducible on any host."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 BLOCK: Final = 24
-"""Rounds of a block. In every second block no process is ended from outside, so that one that grows is seen to grow."""
+"""Rounds per block. In every second block no process is killed or stopped, so that leaks become visible."""
 BOTH: Final = (0, 1)
 
 
@@ -16,9 +16,11 @@ BOTH: Final = (0, 1)
 class Kind:
     """A kind of fault.
 
-    ``acts_on``: a round has one fault of those that act on the same; on ``process``, one a director. ``ends``: processes end by
-    it, so that it is left out of the gentle blocks. ``moves``: an address may move. ``forgets``: a director loses its table of
-    connections. ``kills``: servers end, and their connections with them. Without ``moves``, no router may change its state.
+    - ``acts_on``: the target. A round has at most one fault per target or, for ``process``, one per director.
+    - ``ends``: the fault terminates processes, so gentle blocks exclude it.
+    - ``moves``: a VIP may move. Without it, no VRRP instance may change state.
+    - ``forgets``: a director loses its connection table.
+    - ``kills``: real servers stop, which closes their connections.
     """
 
     name: str
@@ -41,14 +43,14 @@ KINDS: Final = {
         Kind("servers", "servers", 1, kills=True),
         Kind("loss", "cable", moves=True),
         Kind("silence", "cable", moves=True),
-        Kind("deaf", "cable", moves=True),
+        Kind("partition", "cable", moves=True),
         Kind("unplug", "link", moves=True),
         Kind("interface", "link", moves=True),
         Kind("flush", "link", moves=True),
         Kind("steal", "link", moves=True),
         Kind("priority", "file", moves=True),
         Kind("gate", "gate", moves=True),
-        Kind("failover", "hand-over", moves=True),
+        Kind("failover", "failover", moves=True),
         Kind("stall", "process", moves=True),
         Kind("stall-worker", "process", moves=True),
         Kind("worker", "process", ends=True, moves=True),
@@ -61,9 +63,9 @@ KINDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A fault on a director (0 or 1): it begins ``at_s`` after the round's beginning and is mended ``lasts_s`` later.
+    """A fault on director 0 or 1. It starts ``at_s`` into the round and is reverted ``lasts_s`` later.
 
-    ``detail`` are the numbers that a kind needs, between 0 and 1: which worker, how much is lost.
+    ``detail`` holds random parameters between 0 and 1, which select the worker or the loss rate, for example.
     """
 
     kind: Kind
@@ -85,20 +87,20 @@ class Round:
 
     @property
     def gentle(self) -> bool:
-        """Whether it is in a block in which no process is ended."""
+        """Whether the round is in a block in which no process is terminated."""
         return self.number // BLOCK % 2 == 1
 
     @property
     def moves(self) -> bool:
-        """Whether a router may change its state."""
+        """Whether a VRRP instance may change state."""
         return any(fault.kind.moves for fault in self.faults)
 
     @property
     def keeps(self) -> bool:
-        """Whether every connection must live on, where connections are synchronised.
+        """Whether every synced connection must survive.
 
-        A table may be lost where nothing else happens: the other director has every connection. Two such faults, or one while
-        the directors do not hear each other, may lose some.
+        Losing one table is harmless if nothing else happens, because the peer has every connection. Two such faults, or one
+        during a network partition, may lose connections.
         """
         forgetting = [fault for fault in self.faults if fault.kind.forgets]
         return not forgetting or len(self.faults) == 1
@@ -108,7 +110,7 @@ class Round:
 
 
 def rounds(seed: int) -> Iterator[Round]:
-    """Yield the rounds of a seed, without end."""
+    """Yield the rounds of a seed indefinitely."""
     chance = random.Random(seed)
     number = 0
     while True:
@@ -128,7 +130,7 @@ def _fault(chance: random.Random, kind: Kind) -> Fault:
 
 
 def _compatible(faults: list[Fault]) -> list[Fault]:
-    """Leave out faults that act on what another one of the round acts on."""
+    """Keep only the first fault for each target."""
     found: dict[tuple[str, int], Fault] = {}
     for fault in faults:
         place = fault.kind.acts_on

@@ -1,4 +1,4 @@
-"""The cluster: two directors on bad cables, two virtual routers, two services with two servers each, and a sorry server."""
+"""The soak cluster: two directors on unreliable links, two VRRP instances, two services of two servers, and a sorry server."""
 
 from __future__ import annotations
 
@@ -32,28 +32,28 @@ ROUTERS: Final = {"VI_1": "192.168.6.240", "VI_2": "192.168.6.241"}
 DIRECTORS: Final = ("192.168.6.250", "192.168.6.251")
 SERVICES: Final = {name: Endpoint(address, 80) for name, address in ROUTERS.items()}
 SYNCED: Final = "VI_1"
-"""The router whose master synchronises connections, on the ebpf plane."""
+"""The instance whose master syncs connections on the ebpf data plane."""
 SERVERS: Final = ("192.168.6.4", "192.168.6.5", "192.168.6.6", "192.168.6.7")
 SORRY: Final = "192.168.6.2"
 PRIORITIES: Final = {"VI_1": (150, 100), "VI_2": (100, 150)}
-"""Of director 1 and 2: each is master of one."""
+"""The priorities of directors 1 and 2. Each director is master of one instance."""
 HELD: Final = 8
-"""Connections a service that are held over each round."""
+"""The number of connections per service that are held open during each round."""
 CHECK: Final = "delay_loop 1\n  retry 1\n  delay_before_retry 0.5\n"
 
 
 @dataclass(slots=True)
 class Written:
-    """What a director's file says besides what it always says."""
+    """The variable settings of a director's configuration."""
 
     weights: tuple[int, int] = (2, 1)
     priority: int | None = None
-    """Of VI_1, if it differs from the usual."""
+    """The priority of VI_1, if it differs from ``PRIORITIES``."""
     extra_server: bool = False
 
 
 def configuration(folder: Path, number: int, plane: str, written: Written) -> str:
-    """Return the file of director ``number`` (0 or 1)."""
+    """Return the configuration of director ``number`` (0 or 1)."""
     synced = f"  lvs_sync_daemon eth0 {SYNCED}\n  lvs_sync_key file:{folder}/key\n" if plane == "ebpf" else ""
     out = [
         f"global_defs {{\n  router_id director-{number + 1}\n  data_plane {plane}\n  script_user root\n  vrrp_version 3\n"
@@ -74,7 +74,7 @@ def configuration(folder: Path, number: int, plane: str, written: Written) -> st
             out.append(f"  sorry_server {SORRY} 80\n")
         servers = [*zip(SERVERS[2 * index : 2 * index + 2], written.weights, strict=True)]
         if written.extra_server:
-            servers.append((f"192.168.6.{9 + index}", 1))  # nobody has this address
+            servers.append((f"192.168.6.{9 + index}", 1))  # no host has this address
         for server, weight in servers:
             check = (
                 "TCP_CHECK {\n      connect_timeout 1\n    }"
@@ -88,17 +88,17 @@ def configuration(folder: Path, number: int, plane: str, written: Written) -> st
 
 @dataclass(slots=True)
 class Process:
-    """A process of a director: what it costs now."""
+    """The current resource usage of a director's process."""
 
     pid: int
     memory_kb: int
     descriptors: int
     connections: int = 0
-    """That it relays: each has two descriptors."""
+    """Proxied connections. Each uses two descriptors."""
 
 
 class Rig:
-    """The running cluster, and what faults do to it. Directors are numbered 0 and 1."""
+    """The running cluster, and the operations that faults use. Directors are numbered 0 and 1."""
 
     def __init__(self, folder: Path, seed: int, plane: str) -> None:
         self.folder, self.plane = folder, plane
@@ -121,7 +121,7 @@ class Rig:
         self._command: subprocess.Popen[bytes] | None = None
 
     def told(self, since: float) -> list[str]:
-        """Return what the directors have said of each other since a time."""
+        """Return the peer events that the directors have recorded after ``since``."""
         found = []
         for number, director in enumerate(self.directors):
             events = ask(self.cluster.run_dir(director), schema.Events(), 5.0).events
@@ -131,29 +131,29 @@ class Rig:
         return found
 
     def problems(self, since: float) -> list[Event]:
-        """Return the conditions that have begun on either director since a time."""
+        """Return the problems raised on either director after ``since``."""
         histories = (ask(self.cluster.run_dir(director), schema.Events(), 5.0).events for director in self.directors)
         events = (event for history in histories for event in history if event.kind == EventKind.PROBLEM and event.at > since)
         return [event for event in events if event.state in ("WARNING", "CRITICAL")]
 
     def start(self) -> None:
-        """Start every process, and wait for none but the daemons."""
+        """Start all processes, and wait only for the daemons."""
         self.cluster.start_servers()
         for director in self.directors:
             self.cluster.start_director(director)
 
     def close(self) -> None:
-        """End everything."""
+        """Close the connections and stop the cluster."""
         self.await_command()
         for held in self.held.values():
             for sock, _ in held:
                 sock.close()
         self.cluster.close()
 
-    # -- what faults do --------------------------------------------------------------------------------------------
+    # -- fault operations ------------------------------------------------------------------------------------------
 
     def write(self, number: int, **changes: Any) -> None:
-        """Write a director's file, with changes to what it usually says."""
+        """Write a director's configuration with these changes from the defaults."""
         self.written[number] = Written(**changes)
         text = configuration(self.folder, number, self.plane, self.written[number])
         (self.folder / f"director-{number + 1}.conf").write_text(text)
@@ -178,7 +178,7 @@ class Rig:
         return found[int(share * len(found))].pid if found else None
 
     def runs(self, number: int) -> bool:
-        """Whether a director's daemon runs and answers."""
+        """Return whether a director's daemon responds."""
         try:
             self.snapshot(number)
         except ControlError:
@@ -186,25 +186,25 @@ class Rig:
         return True
 
     def command(self, number: int, *words: str) -> None:
-        """Start a command of a director's, which may fail, after the last one has ended."""
+        """Wait for the previous command, then start a ``relevo`` command on a director. Failures are ignored."""
         self.await_command()
         command = [sys.executable, "-m", "relevo", *words, "--run-dir", str(self.cluster.run_dir(self.directors[number]))]
         self._command = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def await_command(self) -> None:
-        """Wait until the last command has ended."""
+        """Wait until the previous command has exited."""
         if self._command is not None:
             self._command.wait(60)
             self._command = None
 
     @contextlib.contextmanager
     def link(self, number: int) -> Iterator[tuple[Any, int]]:
-        """Give netlink and the index of a director's interface, in its namespace."""
+        """Yield a netlink socket in a director's namespace, and the index of its interface."""
         with self.wires.inside(self.directors[number]), netlink() as ip:
             yield ip, index_of(ip, "eth0")
 
     def restore_network(self, number: int) -> None:
-        """Give a director its address and its route again, as whoever manages the network does."""
+        """Restore a director's address and route, as a network manager would."""
         host = self.directors[number]
         with self.link(number) as (ip, index):
             ip.link("set", index=index, state="up")
@@ -212,28 +212,28 @@ class Rig:
             ip.route("replace", dst=str(CLIENTS), gateway=self.cluster.topology.client.address)
 
     def switch_off(self, number: int) -> None:
-        """Cut a director's power: nothing in its memory or its kernel is left."""
+        """Simulate a power failure: all process and kernel state of the director is lost."""
         host = self.directors[number]
         self.cluster.crash_director(host)
         remove_pins(registry.pin_folder(self.cluster.run_dir(host)))
         with self.link(number) as (ip, index):
             ip.flush_addr(index=index)
-            with contextlib.suppress(Exception):  # there is none on the proxy plane
+            with contextlib.suppress(Exception):  # the proxy data plane has no qdisc
                 ip.tc("del", "clsact", index=index)
         shutil.rmtree(self.cluster.run_dir(host), ignore_errors=True)
 
     def switch_on(self, number: int) -> None:
-        """Give a director power again."""
+        """Power a director on again."""
         self.restore_network(number)
         self.cluster.revive_director(self.directors[number])
 
     def server(self, address: str) -> Host:
         return self.cluster.topology.server_at(address)
 
-    # -- what there is ---------------------------------------------------------------------------------------------
+    # -- observations ----------------------------------------------------------------------------------------------
 
     def snapshot(self, number: int) -> Snapshot:
-        """Return a director's snapshot; ``ControlError`` when it does not answer."""
+        """Return a director's snapshot; raise ``ControlError`` if it does not respond."""
         return self.cluster.snapshot(self.directors[number])
 
     def addresses(self, number: int) -> set[str]:
@@ -242,7 +242,7 @@ class Rig:
             return {str(each.get_attr("IFA_LOCAL")) for each in ip.get_addr(index=index, family=2)}
 
     def notified(self) -> dict[tuple[int, str], str]:
-        """Return the last state that each director's script was told of each router."""
+        """Return the last state passed to each director's notify script for each instance."""
         found = {}
         with contextlib.suppress(FileNotFoundError):
             for line in (self.folder / "notified").read_text().splitlines():
@@ -251,7 +251,7 @@ class Rig:
         return found
 
     def answers(self, name: str) -> str:
-        """Ask a service as a client that was not there before; return the name of the server that answers."""
+        """Send a request to a service from a new client; return the name of the server that responds."""
         self._clients += 1
         return self.client.who(SERVICES[name], 5000 + self._clients % 20_000)
 
@@ -265,7 +265,7 @@ class Rig:
                 held.append((sock, greet(sock, SERVICES[name], close=False)))
 
     def lost(self) -> list[str]:
-        """Forget the held connections that no longer answer; return the server of each, with its service."""
+        """Discard the held connections that no longer respond; return the service and server of each."""
         found = []
         for name, held in self.held.items():
             for each in list(held):
@@ -276,7 +276,7 @@ class Rig:
         return found
 
     def processes(self, number: int) -> dict[str, Process]:
-        """Return the processes of a director by role, the supervisor's among them."""
+        """Return a director's processes by role, including the supervisor."""
         snapshot = self.snapshot(number)
         found = {"supervisor": snapshot.pid, **{worker.role: worker.pid for worker in snapshot.workers}}
         costs = {role: _cost(pid) for role, pid in found.items()}
@@ -290,7 +290,7 @@ class Rig:
 
 
 def drained(sock: socket.socket) -> bool:
-    """Read what came late, which would pass for the next answer; return whether the connection is open."""
+    """Discard late data that could be mistaken for the next response; return whether the connection is open."""
     limit_s = sock.gettimeout()
     sock.setblocking(False)
     try:
@@ -311,7 +311,7 @@ def _cost(pid: int) -> Process:
 
 
 def _counts(descriptor: Path) -> bool:
-    """Whether a descriptor is not a pipe: the proxy keeps as many of those for later as it once had at the same time."""
+    """Return whether a descriptor is not a pipe. The proxy pools as many pipes as it has ever used at once."""
     try:
         return not os.readlink(descriptor).startswith("pipe:")
     except OSError:  # it has just been closed

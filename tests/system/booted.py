@@ -1,4 +1,4 @@
-"""A Debian of its own that has booted: systemd as process 1, in namespaces."""
+"""A Debian system booted in namespaces, with systemd as PID 1."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from tests.netns.conftest import wait_until
 
 DIRECTOR: Final = "systemd,systemd-sysv,dbus,python3,iproute2,libbpf1,libseccomp2,procps"
 PACKAGES: Final = f"{DIRECTOR},perl-openssl-defaults,lintian,keepalived"
-"""debootstrap knows nothing of packages that provide others: lintian needs one of them."""
+"""debootstrap does not resolve virtual packages, so the provider that lintian needs is listed explicitly."""
 BOOT_S: Final = 60.0
 CONTROL_GROUPS: Final = (Path("/sys/fs/cgroup/unified"), Path("/sys/fs/cgroup"))
-"""Where a machine has those of version 2: beside those of version 1, or alone."""
+"""The cgroup v2 mount point in the hybrid and in the unified hierarchy."""
 ENVIRONMENT: Final = (
     "env",
     "-i",
@@ -29,7 +29,7 @@ ENVIRONMENT: Final = (
 
 
 def make_root(folder: Path, packages: str = PACKAGES) -> None:
-    """Install an empty Debian with systemd in a folder."""
+    """Install a minimal Debian with systemd in a directory."""
     command = [program("debootstrap"), "--variant=minbase", f"--include={packages}", "bookworm", str(folder)]
     made = subprocess.run(command, capture_output=True, text=True, timeout=900, check=False)
     assert made.returncode == 0, made.stdout[-2000:]
@@ -39,9 +39,9 @@ class Booted:
     """The running system; ``run`` executes a command in it."""
 
     def __init__(self, root: Path) -> None:
-        root.chmod(0o755)  # temporary folders are their owner's alone, and dbus has a user of its own
+        root.chmod(0o755)  # temporary directories have mode 0700, and dbus runs as its own user
         (root / "etc" / "machine-id").write_text("")
-        (root / "usr" / "sbin" / "policy-rc.d").unlink(missing_ok=True)  # it forbids packages to start anything
+        (root / "usr" / "sbin" / "policy-rc.d").unlink(missing_ok=True)  # it prevents packages from starting services
         self.root = root
         self._process = subprocess.Popen(
             [str(Path(__file__).with_name("boot")), str(root)],
@@ -61,7 +61,7 @@ class Booted:
             if time.monotonic() > ends:
                 why = self.run("systemctl list-jobs; systemctl --failed; journalctl -b -n 60", check=False)
                 raise AssertionError(f"systemd has not booted: {self._state()}\n{why}")
-            assert self._process.poll() is None, "the system has ended"
+            assert self._process.poll() is None, "the system exited during boot"
             time.sleep(0.2)
 
     def _first(self) -> str:
@@ -72,19 +72,19 @@ class Booted:
         return self.run("systemctl is-system-running", check=False).strip() if self._first() else ""
 
     def run(self, command: str, *, check: bool = True) -> str:
-        """Return the output of a command of the shell, errors too; with ``check`` it must succeed."""
+        """Run a shell command and return its stdout and stderr. With ``check``, assert that it succeeds."""
         inside = [program("nsenter"), "--target", self._first(), "--all", *ENVIRONMENT, "bash", "-c", command]
         done = subprocess.run(inside, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=600, check=False)
         assert not check or done.returncode == 0, f"{command}\n{done.stdout[-3000:]}"
         return done.stdout
 
     def close(self) -> None:
-        """End all of it, and remove the control groups that ``boot`` and its systemd have made."""
+        """Kill the system, and remove the cgroups that ``boot`` and systemd created."""
         self._process.kill()
         self._process.wait()
         for group in (top / f"relevo-{self._process.pid}" for top in CONTROL_GROUPS):
             events = group / "cgroup.events"
             if events.exists():
-                wait_until(lambda: "populated 0" in events.read_text(), BOOT_S, "its processes have ended")  # noqa: B023
+                wait_until(lambda: "populated 0" in events.read_text(), BOOT_S, "all processes have exited")  # noqa: B023
                 for folder, _, _ in os.walk(group, topdown=False):
                     os.rmdir(folder)

@@ -1,4 +1,4 @@
-"""One Debian that has booted, with the package of this revision, for all tests of this folder."""
+"""One booted Debian system with this revision's package, shared by all tests in this directory."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="session")
 def system(package: Path) -> Iterator[Booted]:
-    """In its folder ``/root``: the package, the next version of it, and what clients and servers run."""
+    """The booted system. Its ``/root`` contains the package, a copy with a higher version, and the client and server script."""
     if os.geteuid() != 0:
         pytest.skip("not root: no system can be booted")
     given = os.environ.get("RELEVO_BOOTED", "")

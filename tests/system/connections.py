@@ -1,4 +1,4 @@
-"""Runs inside the booted system: an echo server, a mail server, or clients that count what fails."""
+"""Runs inside the booted system as an echo server, a mail server, or a client that counts failures."""
 
 import os
 import selectors
@@ -9,7 +9,7 @@ import time
 
 
 def serve(port):
-    """Echo."""
+    """Run an echo server."""
     chosen = selectors.DefaultSelector()
     listener = socket.create_server(("0.0.0.0", int(port)), backlog=256)
     chosen.register(listener, selectors.EVENT_READ)
@@ -29,7 +29,7 @@ def serve(port):
 
 
 def hold(address, port, count, file):
-    """Send a byte on every connection again and again until ``file`` exists; print how many were there, and how many broke."""
+    """Keep sending a byte on every connection until ``file`` exists; print how many connections survived and how many broke."""
     held = [socket.create_connection((address, int(port)), timeout=10) for _ in range(int(count))]
     print("held", flush=True)
     broken = 0
@@ -48,7 +48,7 @@ def hold(address, port, count, file):
 
 
 def ask(address, port):
-    """Ask every 10 ms, each time on a new connection; print ``.`` for an answer and ``!`` for none within 200 ms."""
+    """Send a request on a new connection every 10 ms; print ``.`` for a response, and ``!`` for none within 200 ms."""
     due = time.monotonic()
     while True:
         try:
@@ -62,7 +62,7 @@ def ask(address, port):
 
 
 class Inbox(socketserver.StreamRequestHandler):
-    """Takes every mail, and prints its text."""
+    """Accepts every email and prints its text."""
 
     def handle(self):
         self.wfile.write(b"220 inbox\r\n")
@@ -76,9 +76,9 @@ class Inbox(socketserver.StreamRequestHandler):
 
 
 def inbox(port):
-    """Take mails."""
+    """Run a mail server."""
     socketserver.TCPServer.allow_reuse_address = True
     socketserver.TCPServer(("127.0.0.1", int(port)), Inbox).serve_forever()
 
 
-{"serve": serve, "hold": hold, "ask": ask, "inbox": inbox}[sys.argv[1]](*sys.argv[2:])
+{"serve": serve, "hold": hold, "probe": ask, "inbox": inbox}[sys.argv[1]](*sys.argv[2:])

@@ -1,4 +1,4 @@
-"""The Debian package on a Debian that has booted: installed, upgraded under traffic, in place of keepalived, removed."""
+"""The Debian package on a booted system: installation, upgrade under traffic, use in place of keepalived, and removal."""
 
 from __future__ import annotations
 
@@ -65,21 +65,21 @@ def status(system: Booted) -> str:
     return system.run("relevo status", check=False)
 
 
-def test_lintian_finds_nothing(booted: Booted) -> None:
+def test_lintian_reports_no_errors_or_warnings(booted: Booted) -> None:
     said = booted.run("lintian /root/relevo.deb", check=False).splitlines()
     assert [line for line in said if re.match(r"[EW]: ", line)] == []
 
 
-def test_it_runs_as_an_ordinary_user_is_reloaded_and_upgraded_and_no_connection_is_lost(booted: Booted) -> None:
+def test_service_runs_unprivileged_and_keeps_connections_across_reload_and_upgrade(booted: Booted) -> None:
     booted.run("dpkg -i /root/relevo.deb")
-    assert booted.run("systemctl is-active relevo", check=False).strip() == "inactive", "an installation starts nothing"
+    assert booted.run("systemctl is-active relevo", check=False).strip() == "inactive", "installing does not start it"
     booted.run("systemctl start relevo")
     assert booted.run("ps -o user= -C relevo-director").split() == ["relevo"]
     wait_until(lambda: "VI_1: MASTER" in status(booted) and " UP " in status(booted), 30, "the service is up")
     client = f"ip netns exec client python3 /root/connections.py hold 10.5.0.100 80 {HELD} /root/over"
     booted.run(f"rm -f /root/over /root/held; systemd-run -q --unit=client -p StandardOutput=truncate:/root/held {client}")
     held = booted.root / "root" / "held"
-    wait_until(lambda: held.exists() and "held" in held.read_text(), 20, "the connections are there")
+    wait_until(lambda: held.exists() and "held" in held.read_text(), 20, "the connections are open")
     booted.run("systemctl reload relevo")  # the file has a warning
     assert "Reloaded the configuration" in booted.run("journalctl -u relevo")
     booted.run("echo > /etc/keepalived/keepalived.conf")
@@ -90,35 +90,35 @@ def test_it_runs_as_an_ordinary_user_is_reloaded_and_upgraded_and_no_connection_
     assert booted.run("systemctl show -p MainPID relevo") != before, "the new version runs"
     wait_until(lambda: "VI_1: MASTER" in status(booted), 30, "the new version is master")
     booted.run("touch /root/over")
-    wait_until(lambda: "broken" in held.read_text(), 20, "the clients end")
+    wait_until(lambda: "broken" in held.read_text(), 20, "the clients exit")
     assert held.read_text().splitlines()[-1] == f"{HELD} held, 0 broken"
 
 
-def test_systemd_finds_it_well_protected(booted: Booted) -> None:
+def test_systemd_security_exposure_is_below_5(booted: Booted) -> None:
     said = booted.run("systemd-analyze security relevo --no-pager")
     exposure = re.search(r"exposure level for relevo.service: ([0-9.]+)", said)
     assert exposure is not None
     assert float(exposure[1]) < 5
 
 
-def test_the_package_has_what_the_lab_needs(booted: Booted) -> None:
+def test_lab_drill_runs_from_the_package(booted: Booted) -> None:
     said = booted.run("relevo lab drill --speed-up 20 /usr/share/doc/relevo/examples/two-node-nat/*.conf")
     assert re.search(r"^(\d+) of \1 steps passed", said, re.MULTILINE)
 
 
-def test_it_starts_by_keepalived_s_name(booted: Booted) -> None:
+def test_service_starts_under_the_name_keepalived(booted: Booted) -> None:
     booted.run("systemctl stop relevo; systemctl enable relevo-keepalived; systemctl start keepalived")
     wait_until(lambda: "VI_1: MASTER" in status(booted), 30, "the service is up")
     assert "relevo-keepalived" in booted.run("systemctl status keepalived --no-pager")
     booted.run("systemctl reload keepalived; systemctl stop keepalived; systemctl disable relevo-keepalived")
 
 
-def test_a_purge_leaves_nothing(booted: Booted) -> None:
+def test_purge_leaves_no_files_processes_or_vips(booted: Booted) -> None:
     booted.run("systemctl start relevo")
     wait_until(lambda: "VI_1: MASTER" in status(booted), 30, "the service is up")
     booted.run("systemctl enable relevo-keepalived")
     booted.run("dpkg --purge relevo")
-    assert booted.run("find /etc/systemd -xtype l -name 'keepalived*'") == "", "keepalived can have its name again"
+    assert booted.run("find /etc/systemd -xtype l -name 'keepalived*'") == "", "the keepalived alias is removed"
     assert booted.run("pgrep -a relevo", check=False) == ""
     assert booted.run("ip -br addr show eth0").count("10.5.0.100") == 0
     files = "find / -xdev -path /root -prune -o -path /var/log -prune -o -name '*relevo*' -print"

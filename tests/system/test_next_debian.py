@@ -1,4 +1,4 @@
-"""A director goes from Debian 12 to 13 under traffic, with the package that was built for 12 and no other in its sources."""
+"""Upgrade a director from Debian 12 to 13 under traffic, with only the package built for Debian 12 available."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ APT = "DEBIAN_FRONTEND=noninteractive apt-get --yes -o Dpkg::Options::=--force-c
 
 @pytest.fixture(scope="module")
 def downloaded(package: Path) -> Iterator[Path]:
-    """Debian 12 with the packages of 13 in its cache: once it has booted, it reaches no mirror."""
+    """Debian 12 with the Debian 13 packages in its APT cache, because the booted system cannot reach a mirror."""
     if os.geteuid() != 0:
         pytest.skip("not root: no system can be booted")
     with tempfile.TemporaryDirectory(prefix="booted-", dir="/var/tmp") as folder:
@@ -52,23 +52,23 @@ def director(downloaded: Path) -> Iterator[Booted]:
 
 
 @pytest.mark.parametrize("unit", ["relevo", "relevo-keepalived"])
-def test_the_service_stays_and_moves_to_the_new_python_with_its_connections(director: Booted, unit: str) -> None:
+def test_dist_upgrade_moves_the_service_to_the_new_python_and_keeps_connections(director: Booted, unit: str) -> None:
     run, held = director.run, director.root / "root" / "held"
     run(f"dpkg -i /root/relevo.deb && systemctl enable --now {unit}")
     wait_until(lambda: "VI_1: MASTER" in status(director) and " UP " in status(director), 30, "the service is up")
     client = f"ip netns exec client python3 /root/connections.py hold 10.5.0.100 80 {HELD} /root/over"
     run(f"systemd-run -q --unit=client -p StandardOutput=truncate:/root/held {client}")
-    wait_until(lambda: held.exists() and "held" in held.read_text(), 20, "the connections are there")
+    wait_until(lambda: held.exists() and "held" in held.read_text(), 20, "the connections are open")
     daemon = f"systemctl show --value -p MainPID {unit}"
     before = run(daemon)
     run("dpkg -i /var/cache/apt/archives/python3-minimal_3.11*.deb")
-    assert run(daemon) == before, "an update of the same Python restarts nothing"
+    assert run(daemon) == before, "an update within one Python version causes no restart"
 
     run(f"{APT} full-upgrade && {APT} autoremove")
     assert run(f"cut -d. -f1 /etc/debian_version; readlink /proc/$({daemon})/exe").split() == ["13", "/usr/bin/python3.13"]
     assert run("find /usr/lib/relevo -name '*.pyc' | grep -o 'cpython-3[0-9]*.pyc$' | sort -u").split() == ["cpython-313.pyc"]
     wait_until(lambda: "VI_1: MASTER" in status(director) and " UP " in status(director), 30, "the service is up again")
     run("relevo reload && touch /root/over")
-    wait_until(lambda: "broken" in held.read_text(), 20, "the clients end")
+    wait_until(lambda: "broken" in held.read_text(), 20, "the clients exit")
     assert held.read_text().splitlines()[-1] == f"{HELD} held, 0 broken"
     run("dpkg --purge relevo && test ! -e /usr/lib/relevo")

@@ -1,4 +1,4 @@
-"""A pair of directors on Debian, asked every 10 ms: keepalived, Relevo in its place, an upgrade, and keepalived again.
+"""Migrate a Debian pair from keepalived to Relevo, upgrade it, and migrate back, with a client request every 10 ms.
 
 ``pytest --log-cli-level=info`` shows how many requests fail in each step.
 """
@@ -48,7 +48,7 @@ virtual_server 10.7.0.100 80 {
     real_server 10.7.0.3 80 { TCP_CHECK { connect_timeout 1 } }
 }
 """
-"""What keepalived cannot do on a kernel without IPVS is there only while both directors are Relevo."""
+"""Configured only while both directors run Relevo, because keepalived cannot balance on a kernel without IPVS."""
 NETWORK = """
 ip link add east type bridge
 ip link set east up
@@ -77,7 +77,7 @@ WAITING = "cat /var/lib/relevo/mail/*.mail 2>/dev/null || true"
 
 
 class Pair:
-    """The booted system is the master; its peer lives in a namespace of it."""
+    """The booted system is the master. Its peer runs in a network namespace inside it."""
 
     def __init__(self, system: Booted) -> None:
         self.system = system
@@ -90,7 +90,7 @@ class Pair:
             self.run(f"systemd-run -q --unit={unit} {host} python3 /root/connections.py serve 7")
 
     def files(self, more: str) -> None:
-        """Write the configuration of both."""
+        """Write the configuration of both directors."""
         (self.system.root / "etc" / "keepalived").mkdir(exist_ok=True)
         (self.system.root / "etc" / "keepalived" / "keepalived.conf").write_text(INSTANCE % 150 + more)
         (self.system.root / "root" / "peer.conf").write_text(INSTANCE % 100 + more)
@@ -99,18 +99,18 @@ class Pair:
         return "10.7.0.100" in self.run("ip -br addr show east0")
 
     def begin(self) -> None:
-        """Start the visitor that asks."""
+        """Start the client that sends requests."""
         where = "-p StandardOutput=truncate:/root/asked"
-        self.run(f"systemd-run -q --unit=asker {where} ip netns exec visitor python3 /root/connections.py ask 10.7.0.100 7")
+        self.run(f"systemd-run -q --unit=asker {where} ip netns exec visitor python3 /root/connections.py probe 10.7.0.100 7")
 
     def step(self, name: str, *commands: str) -> int:
-        """Run commands until this system has the address again; return how many requests have failed meanwhile."""
+        """Run commands and wait until this system holds the VIP again; return the number of requests that failed in that time."""
         before = self._asked.stat().st_size
         for command in commands:
             self.run(command)
-        wait_until(self.has_address, 30, f"{name}: the address is back")
+        wait_until(self.has_address, 30, f"{name}: the VIP is back")
         length = self._asked.stat().st_size
-        wait_until(lambda: "." * 20 in self._asked.read_text()[length:], 30, f"{name}: it is answered")
+        wait_until(lambda: "." * 20 in self._asked.read_text()[length:], 30, f"{name}: requests succeed")
         asked = self._asked.read_text()[before:]
         LOG.info("%s: %d requests, %d failed", name, len(asked), asked.count("!"))
         return asked.count("!")
@@ -123,7 +123,7 @@ def pair(system: Booted) -> Iterator[Pair]:
     system.run("ip netns del peer; ip netns del farm; ip netns del visitor; ip link del east0; ip link del east", check=False)
 
 
-def test_keepalived_relevo_an_upgrade_and_keepalived_again(pair: Pair) -> None:
+def test_migration_from_keepalived_upgrade_and_migration_back(pair: Pair) -> None:
     run, step = pair.run, pair.step
     run(f"{PEER} {KEEPALIVED}; systemctl enable --now keepalived")
     wait_until(pair.has_address, 30, "keepalived is master")
@@ -133,7 +133,7 @@ def test_keepalived_relevo_an_upgrade_and_keepalived_again(pair: Pair) -> None:
     assert "keepalived runs with this file" in run("relevo check")
     assert step("the backup is replaced", "systemctl stop peer", f"{PEER} {RELEVO}") == 0
     step("the master is replaced", "systemctl disable --now keepalived", "systemctl enable --now relevo-keepalived")
-    assert run("pgrep -xc keepalived --ns 1 --nslist net").strip() == "2", "monitoring systems count them"
+    assert run("pgrep -xc keepalived --ns 1 --nslist net").strip() == "2", "monitoring counts these processes"
     assert "Entering MASTER STATE" in run("journalctl -u keepalived -t Keepalived_vrrp _PID=$(cat /run/keepalived.pid)")
     assert step("the package keepalived is upgraded", "dpkg -i /var/cache/apt/archives/keepalived_*.deb") == 0
     assert step("the package keepalived is removed", "dpkg -r keepalived") == 0
@@ -143,7 +143,7 @@ def test_keepalived_relevo_an_upgrade_and_keepalived_again(pair: Pair) -> None:
     assert step("both get a service", "systemctl reload keepalived; kill -HUP $(cat /run/peer.pid)") == 0
     wait_until(lambda: run("relevo status", check=False).count("TCP_CHECK ok") == 1, 30, "its server is up")
     run("systemctl stop farm")
-    wait_until(lambda: run(f"{WAITING}").count("DOWN") == 2, 30, "alerts wait, as nobody takes mails yet")
+    wait_until(lambda: run(f"{WAITING}").count("DOWN") == 2, 30, "alerts are queued without a mail server")
     run(FARM)
     wait_until(lambda: "TCP_CHECK ok" in run("relevo status", check=False), 30, "its server is up again")
     run("rm -f /root/over; relevo server 10.7.0.100:80 10.7.0.3:80 weight 7 --keep")
@@ -152,21 +152,21 @@ def test_keepalived_relevo_an_upgrade_and_keepalived_again(pair: Pair) -> None:
     held = pair.system.root / "root" / "held"
     wait_until(lambda: held.exists() and "held" in held.read_text(), 20, "connections are held")
     wait_until(
-        lambda: str(HELD) in run("ip netns exec peer relevo sync status --run-dir /run/relevo-peer-*"), 20, "the peer knows them"
+        lambda: str(HELD) in run("ip netns exec peer relevo sync status --run-dir /run/relevo-peer-*"), 20, "they are synced"
     )
     step("Relevo is upgraded", "relevo failover VI_1", "dpkg -i /root/next.deb")
     run("touch /root/over")
-    wait_until(lambda: "broken" in held.read_text(), 20, "the clients end")
+    wait_until(lambda: "broken" in held.read_text(), 20, "the clients exit")
     assert held.read_text().splitlines()[-1] == f"{HELD} held, 0 broken"
-    assert "weight 7" in run("relevo status", check=False), "the order is kept"
+    assert "weight 7" in run("relevo status", check=False), "the override is kept"
     waiting = re.findall(r'"identification":"(.*?)"', run(WAITING))
     run("systemd-run -q --unit=mails -p StandardOutput=truncate:/root/mails python3 /root/connections.py inbox 2525")
-    wait_until(lambda: run(WAITING) == "", 90, "the mails have left")
+    wait_until(lambda: run(WAITING) == "", 90, "the emails are sent")
     mails = (pair.system.root / "root" / "mails").read_text()
-    assert re.findall(r"^Message-ID: (.*)$", mails, re.MULTILINE)[: len(waiting)] == waiting, "all, once, and in order"
+    assert re.findall(r"^Message-ID: (.*)$", mails, re.MULTILINE)[: len(waiting)] == waiting, "each once, in order"
 
     pair.files("")
-    assert step("the service goes", "systemctl reload keepalived") == 0
+    assert step("the service is removed", "systemctl reload keepalived") == 0
     step("Relevo is removed", "dpkg -r relevo", "systemctl enable --now keepalived")
     assert step("Relevo is purged", "dpkg -P relevo") == 0
     assert run("systemctl is-active keepalived").strip() == "active"

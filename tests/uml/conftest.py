@@ -1,4 +1,4 @@
-"""Runs user-mode kernels beside the other tests from the beginning: they take minutes, but only one processor."""
+"""Start the user-mode kernels in the background when the session begins: they take minutes, but use only one CPU."""
 
 from __future__ import annotations
 
@@ -20,12 +20,14 @@ def command_of(item: pytest.Item) -> list[str] | None:
 
 
 def can_run(item: pytest.Item) -> bool:
-    """Whether a test has the ``modprobe`` that it needs. Without it the test is skipped, and its command need not run."""
+    """Return whether ``modprobe`` is installed, if the test needs it. Otherwise the test is skipped and its command is not
+    run.
+    """
     return "modprobe" not in getattr(item, "fixturenames", ()) or shutil.which("modprobe", path=PATH) is not None
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    items.sort(key=lambda item: command_of(item) is not None)  # these come last, so that the others need not wait for them
+    items.sort(key=lambda item: command_of(item) is not None)  # run these last, so that other tests do not wait
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

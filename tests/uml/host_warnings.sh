@@ -1,5 +1,5 @@
 #!/bin/sh
-# host_warnings.sh PYTHON: what Relevo says of IPVS on a host that does not forward, and has IPsec policies and a VRF
+# host_warnings.sh PYTHON: print Relevo's IPVS warnings on a host with forwarding disabled, an IPsec policy and a VRF
 relevo() { "$python" -m relevo "$@"; }
 python=$1
 ip link add v0 type veth peer name v1

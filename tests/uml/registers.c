@@ -1,7 +1,9 @@
-/* For user-mode Linux on processors whose registers (AVX-512, AMX) take more room than its kernel knows of.
+/*
+ * Workaround for user-mode Linux on CPUs whose extended state (AVX-512, AMX) is larger than its kernel expects.
  *
- * Linux 6.1 in user mode saves and restores the first 832 bytes of a process's extended state; since 5.8 the host refuses to set a
- * part of it. This stands before ptrace(2): it keeps the whole state of each place where the kernel saves one, and sets the whole.
+ * User-mode Linux 6.1 saves and restores only the first 832 bytes of a process's extended state, and since Linux 5.8 the host
+ * rejects a partial state. This ptrace(2) wrapper keeps the full state for each of the kernel's save buffers, and restores all of
+ * it.
  */
 #define _GNU_SOURCE
 #include <elf.h>
@@ -17,7 +19,7 @@
 
 enum { STATE = 16384, PLACES = 4096, TRIES = 64 };
 
-/* By the place where the kernel keeps its part; memory that is not used takes none. */
+/* Keyed by the address of the kernel's save buffer. Untouched entries use no physical memory. */
 static struct {
     void *place;
     size_t size;
@@ -71,7 +73,7 @@ long ptrace(enum __ptrace_request request, ...)
         return transfer(request, pid, address, data);
     if (request != PTRACE_PEEKTEXT && request != PTRACE_PEEKDATA && request != PTRACE_PEEKUSER)
         return syscall(SYS_ptrace, request, pid, address, data);
-    if (syscall(SYS_ptrace, request, pid, address, &word) < 0) /* the C library returns the word itself */
+    if (syscall(SYS_ptrace, request, pid, address, &word) < 0) /* the libc wrapper returns the word directly */
         return -1;
     errno = 0;
     return word;

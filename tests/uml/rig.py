@@ -1,9 +1,9 @@
-"""Boots real kernels for tests: Debian's user-mode-linux, a program that is Linux 6.1 with IPVS and all its schedulers.
+"""Boot real kernels for tests with Debian's user-mode-linux: Linux 6.1 as a process, with IPVS and all its schedulers.
 
-Each boots in a second with this machine's files as its root, runs one script as root, and powers off. It has one processor, no
-BPF just-in-time compiler, no type information, and its verifier assumes a processor without unaligned access: any other kernel
-accepts an eBPF program that this one accepts. Its modules are not where ``modprobe`` looks for them, and this machine may have no
-``/lib/modules`` to mount them on. A wrapper, mounted over ``modprobe``, therefore gives it another root; the kernel calls it too.
+Each kernel boots in a second with the host's file system as its root, runs one script as root, and powers off. It has one CPU, no
+BPF JIT compiler and no BTF, and its verifier assumes a CPU without unaligned access, so any other kernel accepts an eBPF program
+that this one accepts. Its modules are not in the ``modprobe`` search path, and the host may have no ``/lib/modules`` to mount
+them on. A wrapper mounted over ``modprobe`` therefore passes a different root directory; the kernel calls the wrapper too.
 """
 
 from __future__ import annotations
@@ -41,12 +41,13 @@ echo o > /proc/sysrq-trigger
 sleep 9
 """
 ROOT: Final = Path(__file__).parents[2]
-"""Root folder of the project."""
+"""The project's root directory."""
 CONTAINED: Final = ("setpriv", "--pdeathsig", "KILL", "unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
-"""In a process namespace of its own that dies with the tests: such a kernel is many processes, in sessions of their own, that
-survive the one that started them."""
+"""Run in a PID namespace that is killed with the tests. A user-mode kernel consists of many processes in separate sessions, which
+would otherwise survive their parent.
+"""
 LIMIT_S: Final = 1200.0
-"""Limit for one command; the longest takes a quarter of it on a slow machine."""
+"""Timeout for one command. The longest takes a quarter of it on a slow host."""
 
 
 @dataclass(frozen=True)
@@ -58,10 +59,10 @@ class Ran:
 
 
 class Kernels:
-    """Runs commands one after the other in the background, each in a new kernel."""
+    """Runs commands sequentially in the background, each in a new kernel."""
 
     def __init__(self, kernel: str, commands: dict[str, list[str]]) -> None:
-        """Start; ``commands`` by name, with the project as their working folder."""
+        """Start ``commands``, which are keyed by name, with the project root as the working directory."""
         self._temporary = tempfile.TemporaryDirectory(prefix="relevo-uml-", ignore_cleanup_errors=True)
         self._folder = Path(self._temporary.name)
         registers = _registers(self._folder)
@@ -82,11 +83,11 @@ class Kernels:
         return self._folder / f"{name}.out"
 
     def has_ended(self, name: str) -> bool:
-        """Whether a command has ended."""
+        """Return whether a command has finished."""
         return self._output(name).exists()
 
     def wait(self, name: str) -> Ran:
-        """Wait until a command has ended; return its result."""
+        """Wait until a command has finished; return its result."""
         output = self._output(name)
         while not output.exists():
             assert self._process.poll() is None, "the shell that runs the kernels died"
@@ -104,7 +105,7 @@ class Kernels:
 
 
 def _registers(folder: Path) -> list[str]:
-    """Build what the kernel needs on processors of today (``registers.c``); return the setting that has it loaded."""
+    """Build the workaround for recent CPUs (``registers.c``); return the LD_PRELOAD setting that loads it."""
     library = folder / "registers.so"
     compiler = [sys.executable, "-m", "ziglang", "cc", "-shared", "-fPIC", "-O2", "-o", str(library)]
     built = subprocess.run([*compiler, str(Path(__file__).with_name("registers.c"))], capture_output=True, check=False)

@@ -1,4 +1,4 @@
-"""keepalived's checkers, which need IPVS, beside ours under a kernel of its own."""
+"""Compare Relevo's health checks with keepalived's, which need IPVS, in a user-mode kernel."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("modprobe")]
 
 
 @pytest.mark.uml(*PYTEST, "tests/interop/test_checks_vs_keepalived.py")
-def test_odd_servers_are_judged_as_keepalived_judges_them_but_where_we_say_why(ran: Ran) -> None:
+def test_misbehaving_servers_get_the_same_check_status_as_with_keepalived_except_as_documented(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert " passed" in ran.output
     assert "skipped" not in ran.output, ran.output[-6000:]
@@ -23,13 +23,13 @@ def test_odd_servers_are_judged_as_keepalived_judges_them_but_where_we_say_why(r
     "tests/interop/test_real_servers.py::test_keepalived_passes_and_fails_the_same_checks",
     "tests/interop/test_scripts_vs_keepalived.py::test_scripts_of_virtual_servers",
 )
-def test_real_servers_and_scripts_meet_the_same_as_with_keepalived(ran: Ran) -> None:
+def test_real_servers_and_scripts_behave_as_with_keepalived(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert "2 passed" in ran.output, ran.output[-6000:]
 
 
 @pytest.mark.uml(*PYTEST, "tests/interop/test_pools_vs_keepalived.py")
-def test_pools_have_keepalived_s_tables_after_every_event_of_many_histories(ran: Ran) -> None:
+def test_ipvs_tables_match_keepalived_after_every_event_of_many_scenarios(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-12_000:]
     assert " passed" in ran.output
     assert "skipped" not in ran.output, ran.output[-6000:]

@@ -1,4 +1,4 @@
-"""The ipvs plane in a user-mode kernel, as hardly any test machine has IPVS."""
+"""The ipvs data plane in a user-mode kernel, because few test hosts have IPVS."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FILES = ("examples/two-node-nat/master.conf", "examples/two-node-nat/backup.conf
 
 
 @pytest.mark.uml(*PYTEST, *sized(("tests/compat/test_ipvsadm.py",), ("tests/compat", "tests/netns/test_faq_scenarios.py")), PLANE)
-def test_the_plane_conforms_answers_questions_and_relevo_ipvsadm_equals_the_real_one(ran: Ran) -> None:
+def test_ipvs_data_plane_passes_conformance_faq_and_ipvsadm_tests(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
     assert "has no IPVS" not in ran.output, "nothing was tested"
@@ -26,7 +26,7 @@ def test_the_plane_conforms_answers_questions_and_relevo_ipvsadm_equals_the_real
 
 @pytest.mark.full
 @pytest.mark.uml("sh", "tests/uml/host_warnings.sh", sys.executable)
-def test_what_ipvs_does_not_on_a_host_is_said_in_four_places(ran: Ran) -> None:
+def test_ipvs_host_warnings_appear_in_check_doctor_status_and_log(ran: Ran) -> None:
     places = dict(part.split("\n", 1) for part in ran.output.split("== ")[1:])
     assert sorted(places) == ["check", "doctor", "log", "status"], ran.output[-6000:]
     assert all(word in said for word in ("ip_forward", "IPsec", "VRF red") for said in places.values()), ran.output[-6000:]
@@ -34,7 +34,7 @@ def test_what_ipvs_does_not_on_a_host_is_said_in_four_places(ran: Ran) -> None:
 
 @pytest.mark.full
 @pytest.mark.uml(*PYTEST, "tests/netns/test_connection_survival.py")
-def test_transfers_survive_their_director_between_planes_and_beside_keepalived(ran: Ran) -> None:
+def test_transfers_survive_failover_between_data_planes_and_keepalived(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
     assert "has no IPVS" not in ran.output, "most tests were skipped"

@@ -1,4 +1,4 @@
-"""The eBPF plane on the oldest kernel available, Linux 6.1 without JIT compiler or type information: the usual tests."""
+"""Run the eBPF data plane tests on the oldest available kernel: Linux 6.1 without a JIT compiler or BTF."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ def test_the_verifier_accepts_the_programs(ran: Ran) -> None:
 
 @pytest.mark.full
 @pytest.mark.uml(*PYTEST, "tests/ebpf", "tests/conformance/test_ebpf.py")
-def test_packets_states_and_traffic_are_the_same(ran: Ran) -> None:
-    """Runs the tests of the plane that also run on this machine\'s kernel; none may be skipped for want of the plane."""
+def test_ebpf_and_conformance_tests_pass(ran: Ran) -> None:
+    """None of the tests may be skipped because the data plane is unavailable."""
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
     assert "no eBPF plane" not in ran.output, ran.output[-6000:]

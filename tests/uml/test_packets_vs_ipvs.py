@@ -1,4 +1,4 @@
-"""Generated dialogues on generated hosts end as they do with IPVS (``tests/interop/packet_differential``)."""
+"""Generated packet sequences on generated hosts give the same results as IPVS (``tests/interop/packet_differential``)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ DIFFERENCES = Path(__file__).parents[2] / "docs" / "reference" / "keepalived-dif
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ebpf", "modprobe")
-def test_clients_and_servers_get_what_they_get_by_ipvs() -> None:
+def test_clients_and_servers_receive_the_same_packets_as_with_ipvs() -> None:
     program("iptables-legacy")
     if os.geteuid() != 0:
         pytest.skip("not root: user-mode Linux would have only this user's access to the files")
@@ -29,6 +29,6 @@ def test_clients_and_servers_get_what_they_get_by_ipvs() -> None:
     assert report.steps > 10 * report.dialogues, f"too little was compared: {report}"
 
 
-def test_what_is_known_has_its_row_in_the_manual() -> None:
+def test_every_known_difference_is_documented() -> None:
     rows = {line.split(" | ")[0].removeprefix("| ") for line in DIFFERENCES.read_text().splitlines()}
     assert [reason.row for reason in REASONS if reason.row not in rows] == []

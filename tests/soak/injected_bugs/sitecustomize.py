@@ -1,25 +1,25 @@
-"""Faults that are put into the program on purpose. Python imports this module at its start if ``PYTHONPATH`` has its folder."""
+"""Deliberate bugs for the soak test to detect. Python imports this module at startup if its directory is in ``PYTHONPATH``."""
 
 import os
 from itertools import count
 
 
 def keeps_the_address():
-    """A backup does not remove the virtual address: two nodes own it."""
+    """A backup does not remove the VIP, so two nodes hold it."""
     from relevo.host.network.addresses import AddressTable
 
     AddressTable.remove = lambda self, address, survivors=(): None
 
 
 def no_announcement():
-    """A master does not announce its addresses: neighbours send to the former one."""
+    """A master sends no gratuitous ARP, so neighbours keep sending to the previous master."""
     from relevo.host.sockets.garp_sender import NeighbourSender
 
     NeighbourSender.send = lambda self, link, address: ""
 
 
 def forgets_connections():
-    """Synchronised connections are received and not put into the table."""
+    """Synced connections are received but not added to the table."""
     from relevo.host.sockets.sync_socket import SyncReceiver
 
     receive = SyncReceiver.receive
@@ -27,7 +27,7 @@ def forgets_connections():
 
 
 def leaks():
-    """Each result of a check leaves memory behind."""
+    """Each health check result leaks memory."""
     from relevo.fsm.check import CheckMachine
 
     left = []
@@ -41,7 +41,7 @@ def leaks():
 
 
 def loses_notifications():
-    """Every third script is not run."""
+    """Every third notify script is skipped."""
     from relevo.alerts.notify import Notifier
 
     numbers = count()
@@ -58,6 +58,6 @@ _name = os.environ.get("RELEVO_BREAKAGE", "")
 if _name:
     try:
         globals()[_name]()
-    except BaseException as error:  # Python would go on without it
-        os.write(2, f"breakage {_name}: {error!r}\n".encode())
+    except BaseException as error:  # Python would otherwise ignore the error and start without the bug
+        os.write(2, f"cannot inject bug {_name}: {error!r}\n".encode())
         os._exit(3)

@@ -1,4 +1,4 @@
-"""``scripts/in-clean-debian`` where no bare machine can be made, and the messages of all scripts."""
+"""The fallback of ``scripts/in-clean-debian`` if no clean system can be created, and the progress messages of all scripts."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ TOOLS = (
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A folder with the scripts, and a PATH in it that leads to a few tools: no unshare, no debootstrap, no apt-get."""
+    """A directory with the scripts and a minimal PATH: no unshare, debootstrap or apt-get."""
     made = tmp_path / "checkout"
     shutil.copytree(SCRIPTS, made / "scripts")
     tools = made / "tools"
@@ -50,7 +50,7 @@ def run(checkout: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(arguments, cwd=checkout, env=environment, capture_output=True, text=True, check=False, timeout=60)
 
 
-def test_where_no_root_can_be_made_a_sentence_says_why_and_the_command_runs_here(checkout: Path) -> None:
+def test_without_a_clean_system_the_reason_is_printed_and_the_command_runs_on_the_host(checkout: Path) -> None:
     done = run(checkout, "scripts/in-clean-debian", "bash", "-c", "echo in $PWD; exit 7")
     assert (done.returncode, done.stdout) == (7, f"in {checkout}\n")
     (line,) = done.stderr.splitlines()
@@ -58,13 +58,13 @@ def test_where_no_root_can_be_made_a_sentence_says_why_and_the_command_runs_here
     assert line.startswith(f"in-clean-debian: no bare machine, because {why}: ")
 
 
-def test_without_a_command_it_says_what_it_takes(checkout: Path) -> None:
+def test_missing_command_prints_usage(checkout: Path) -> None:
     done = run(checkout, "scripts/in-clean-debian")
     assert (done.returncode, done.stdout) == (2, "")
     assert "usage: scripts/in-clean-debian" in done.stderr
 
 
-def test_a_step_that_fails_shows_the_end_of_its_output_and_one_that_does_not_shows_none(checkout: Path) -> None:
+def test_only_a_failed_step_prints_the_tail_of_its_output(checkout: Path) -> None:
     script = """
         . scripts/progress
         run_with_progress "one step" bash -c 'echo all is well'

@@ -1,4 +1,4 @@
-"""``make quick`` in a small project: what it says of a fault, of a change that no test runs, and of none."""
+"""``make quick`` in a small project: its output for a failing test, an uncovered change and no change."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def following(port: int) -> int:
     return port + 1
 
 
-def former(port: int) -> int:
+def preceding(port: int) -> int:
     return port - 1
 """
 TEST = """\
@@ -57,35 +57,35 @@ def project(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize(
-    ("former", "latter", "status", "said"),
+    ("old", "new", "status", "expected"),
     [
         ("port + 1", "port + 2", 1, "test_ports.py::test_the_next_one"),
-        ("port - 1", "port - 2", run_changed.NOT_COVERED, "no test has run what is changed in src/relevo/wire/ports.py"),
-        ("port + 1", "1 + port", 0, "quick: well"),
+        ("port - 1", "port - 2", run_changed.NOT_COVERED, "no test executed the changes in src/relevo/wire/ports.py"),
+        ("port + 1", "1 + port", 0, "quick: passed"),
         ("port + 1", "port +", 1, "quick: src/relevo/wire/ports.py:2: "),
         ("", "", run_changed.NOT_COVERED, "quick: nothing has changed"),
     ],
 )
-def test_what_it_says(project: Path, former: str, latter: str, status: int, said: str) -> None:
-    (project / "src/relevo/wire/ports.py").write_text(PORTS.replace(former, latter))
+def test_exit_status_and_message(project: Path, old: str, new: str, status: int, expected: str) -> None:
+    (project / "src/relevo/wire/ports.py").write_text(PORTS.replace(old, new))
     environment = {**os.environ, "PYTHONPATH": str(project / "src"), "PYTEST_ADDOPTS": ""}
     command = [sys.executable, "-m", "tests.run_changed"]
     done = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
-    assert (done.returncode, said in done.stdout) == (status, True), done.stdout + done.stderr
+    assert (done.returncode, expected in done.stdout) == (status, True), done.stdout + done.stderr
 
 
-def test_the_tests_of_a_module_come_before_those_that_reach_it_through_others() -> None:
+def test_direct_tests_rank_before_indirect_ones() -> None:
     nearest = run_changed.nearest_tests({"src/relevo/wire/vrrp.py": {1}}, {})
     assert nearest[0] == "tests/unit/wire/test_vrrp.py"
 
 
-def test_a_module_that_is_imported_by_its_name_has_tests_too() -> None:
+def test_lazily_imported_module_has_tests() -> None:
     assert "tests/unit/daemon/test_running.py" in run_changed.nearest_tests({"src/relevo/cli/run.py": {1}}, {})
 
 
-def test_a_test_that_speaks_of_what_has_changed_is_the_most_alike(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_that_shares_words_with_the_change_is_most_similar(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(project)
-    Path("tests/unit/test_ports.py").write_text(f"{TEST}\n\ndef test_the_one_before() -> None:\n    assert former(81) == 80\n")
+    Path("tests/unit/test_ports.py").write_text(f"{TEST}\n\ndef test_the_one_before() -> None:\n    assert preceding(81) == 80\n")
     for line, test in ((2, "test_the_next_one"), (6, "test_the_one_before")):
         assert run_changed.likeness_of({"src/relevo/wire/ports.py": {line}}) == {"tests/unit/test_ports.py": {test: 1.0}}
 
@@ -107,7 +107,7 @@ def sign(number):
 
 
 @pytest.mark.parametrize(("line", "running"), [(1, [9, -1, 1]), (5, [9, -1, 1]), (7, [9]), (8, [-1, 1]), (10, [-1]), (12, [1])])
-def test_a_changed_line_tells_when_it_runs_also_in_a_forked_process(
+def test_changed_line_is_detected_in_a_forked_process(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: int, running: list[int]
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -126,7 +126,7 @@ def test_a_changed_line_tells_when_it_runs_also_in_a_forked_process(
     assert (signs.sign.__doc__, signs.sign(-1)) == ("Say which.", "negative")
 
 
-def test_tests_that_run_the_change_get_the_time_that_a_nearer_file_would_spend_in_vain(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tests_that_execute_the_change_get_more_time_than_nearer_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     ran: list[str] = []
     hook = SimpleNamespace(pytest_runtest_protocol=lambda item, nextitem: ran.append(item.path))
     items = [

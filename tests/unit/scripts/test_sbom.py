@@ -1,4 +1,4 @@
-"""The list of a release's parts: what is locked, and what may be passed on."""
+"""The SBOM check: every component of a release is locked and has a licence that allows redistribution."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ MIT = {"license": {"id": "MIT"}}
 
 
 @pytest.mark.parametrize(
-    ("expression", "verdict"),
+    ("expression", "expected"),
     [
         ("MIT", True),
         ("GPL-2.0-or-later", False),
@@ -44,11 +44,11 @@ MIT = {"license": {"id": "MIT"}}
         ("", False),
     ],
 )
-def test_a_licence_must_leave_a_choice_that_is_allowed(expression: str, verdict: bool) -> None:
-    assert parts.allowed(expression) is verdict
+def test_licence_expression_must_offer_an_allowed_choice(expression: str, expected: bool) -> None:
+    assert parts.allowed(expression) is expected
 
 
-def test_what_is_wrong_with_a_list_is_named() -> None:
+def test_unlocked_unlisted_and_unlicensed_components_are_reported() -> None:
     listed = {
         "components": [
             part("relevo", "0.1.0", {"license": {"id": "Apache-2.0"}}),

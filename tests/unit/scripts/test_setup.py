@@ -1,4 +1,4 @@
-"""What is installed for which target, and what is said where it cannot be."""
+"""The setup steps of each make target, and the error message if setup is not possible."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ ROOT = Path(__file__).parents[3]
         ("demo", ["system lab", "python lab"]),
     ],
 )
-def test_a_target_sets_up_what_it_needs_alone(targets: str, steps: list[str], tmp_path: Path) -> None:
+def test_target_sets_up_only_its_own_requirements(targets: str, steps: list[str], tmp_path: Path) -> None:
     for target in targets.split():
         command = [program("make"), "-n", f"VENV={tmp_path}", target]
         made = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
         assert re.findall(r'scripts/setup "\S+" (.+)', made.stdout) == steps, target
 
 
-def test_without_the_module_venv_its_package_is_named(tmp_path: Path) -> None:
+def test_missing_venv_module_error_names_the_debian_package(tmp_path: Path) -> None:
     python = tmp_path / "python3"
     python.write_text("#!/bin/sh\ncase $2 in *ensurepip*) exit 1 ;; esac\n")
     python.chmod(0o755)
