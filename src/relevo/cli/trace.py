@@ -1,4 +1,4 @@
-"""``relevo trace``: which server a connection would get, and why; or the connections of a client as they come and go.
+"""``relevo trace``: shows which server would receive a connection and why, or follows a client's connections.
 
 ::
 
@@ -6,10 +6,10 @@
     TCP 198.51.100.7 to 192.0.2.80:80
       virtual server  TCP 192.0.2.80:80, wlc
       server          10.0.0.1:80
-      why             the choice of wlc: the fewest connections for its weight
+      reason          selected by wlc (weighted least connections)
 
-The data plane decides, by the table that it forwards with. This module only words its answer, and may word it otherwise: programs
-take ``--json`` and the exit status.
+The data plane makes the decision, using its live forwarding table. This module only formats the result, and the wording may
+change: programs should use ``--json`` and the exit status.
 """
 
 from __future__ import annotations
@@ -35,45 +35,46 @@ from relevo.observe.service_names import is_same, title
 from relevo.observe.snapshot import ServiceSnapshot, Snapshot
 
 EVERY_S: Final = 1.0
-"""Between two looks at the connections of a client. A connection that comes and goes in between is not seen."""
+"""Polling interval of ``--watch``. A connection that opens and closes between two polls is missed."""
 HOW: Final = {
-    "rr": "each in turn",
-    "wrr": "each in turn, by weight",
-    "lc": "the fewest connections",
-    "wlc": "the fewest connections for its weight",
-    "sed": "the fewest open connections for its weight",
-    "nq": "an idle server, else the fewest open connections for its weight",
-    "fo": "the greatest weight",
-    "ovf": "the greatest weight with room",
-    "sh": "by the client's address",
-    "dh": "by the virtual address",
-    "mh": "by the client's address",
+    "rr": "round robin",
+    "wrr": "weighted round robin",
+    "lc": "least connections",
+    "wlc": "weighted least connections",
+    "sed": "shortest expected delay: fewest active connections per weight",
+    "nq": "never queue: an idle server, else shortest expected delay",
+    "fo": "weighted failover: highest weight",
+    "ovf": "weighted overflow: highest weight with spare capacity",
+    "sh": "hash of the client address",
+    "dh": "hash of the destination address",
+    "mh": "Maglev hash of the client address",
 }
-"""What each scheduler looks for."""
+"""How each scheduler selects a server."""
 
 
 @click.command()
 @click.argument("client", type=EndType(), metavar="CLIENT[:PORT]")
 @click.argument("virtual", type=EndType(or_group=True), metavar="ADDRESS:PORT", required=False)
-@click.option("--udp", is_flag=True, help="A datagram, not a TCP connection.")
-@click.option("--mark", type=click.IntRange(0, 0xFFFFFFFF), default=0, help="With this firewall mark.")
-@click.option("-w", "--watch", is_flag=True, help="Show CLIENT's connections as they come and go, until Ctrl-C.")
-@click.option("-j", "--json", "as_json", is_flag=True, help="As JSON.")
+@click.option("--udp", is_flag=True, help="Trace a UDP datagram instead of a TCP connection.")
+@click.option("--mark", type=click.IntRange(0, 0xFFFFFFFF), default=0, help="Trace a packet with this firewall mark.")
+@click.option("-w", "--watch", is_flag=True, help="Print CLIENT's connections as they open and close, until Ctrl-C.")
+@click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
 def trace(client: End, virtual: End | str | None, udp: bool, mark: int, watch: bool, as_json: bool, run_dir: str | None) -> None:
-    """Say which server a connection from CLIENT to ADDRESS:PORT would get now, and why.
+    """Show which real server would receive a connection, and why.
 
-    In place of ADDRESS:PORT may stand any name of a virtual server; of a group, each member is traced. Nothing is opened, and
-    nobody's turn is taken: the next connection gets what this says. Exit 1 if it would get no server.
+    The connection is from CLIENT to ADDRESS:PORT, which may also be any name of a virtual server. For a group, each member is
+    traced. This is a dry run: no connection is opened and the scheduler does not advance, so the next real connection gets the
+    server that is shown. Exit 1 if no server would receive the connection.
     """
     client_is_ipv6 = ":" in client.address
-    if virtual is not None and (named_mark := mark_of(virtual)):  # "mark 7" chooses the service, whatever the address is
+    if virtual is not None and (named_mark := mark_of(virtual)):  # "mark 7" selects the service regardless of the address
         mark = named_mark
         virtual = End("::" if client_is_ipv6 else "0.0.0.0")  # noqa: S104 - nothing listens there
     if watch and mark:
-        raise click.UsageError("connections have no mark that --watch could look for")
+        raise click.UsageError("--watch cannot be combined with a firewall mark, because connections do not record marks")
     if virtual is None and not watch:
-        raise click.UsageError("add the ADDRESS:PORT that the client connects to, or --watch")
+        raise click.UsageError("missing ADDRESS:PORT of the virtual server; only --watch works without it")
     ends = virtual_ends(virtual or End(), run_dir)
     if udp:
         ends = list(dict.fromkeys(end._replace(protocol=Protocol.UDP) for end in ends))
@@ -82,16 +83,16 @@ def trace(client: End, virtual: End | str | None, udp: bool, mark: int, watch: b
         filters = [replace(of_client, protocol=end.protocol, virtual=end.address, virtual_port=end.port) for end in ends]
         _watch(run_dir, filters, as_json=as_json)
         return
-    reachable = [end for end in ends if (":" in end.address) is client_is_ipv6]  # a group may have both versions
+    reachable = [end for end in ends if (":" in end.address) is client_is_ipv6]  # a group may contain both address families
     served = [_trace(client, end, mark, run_dir, as_json=as_json) for end in reachable or ends]
     if not all(served):
         raise SystemExit(1)
 
 
 def _trace(client: End, virtual: End, mark: int, run_dir: str | None, *, as_json: bool) -> bool:
-    """Print where one connection would go; return whether that is a server."""
+    """Print the trace of one connection, and return whether it would reach a server."""
     ends = Endpoint(client.address, client.port), Endpoint(virtual.address, virtual.port)
-    try:  # before the daemon is asked: a misprint is wrong usage, and no answer about a connection
+    try:  # validated before the request, so that a typo is a usage error
         flow = Flow(*ends, virtual.protocol or Protocol.TCP, mark).checked()
     except ValueError as error:
         raise click.UsageError(str(error)) from None
@@ -104,25 +105,25 @@ def _trace(client: End, virtual: End, mark: int, run_dir: str | None, *, as_json
 
 
 def lines(flow: Flow, report: TraceReport, snapshot: Snapshot) -> list[str]:
-    """Return the answer for people. The report has what the plane decides; the snapshot adds what only the daemon knows."""
+    """Format a trace. The report contains the data plane's decision; the snapshot adds the daemon's state."""
     rows = []
-    name = f"{flow.protocol.value} {flow.virtual}"  # one that waits for its checks is in the snapshot, and not in the plane
+    name = f"{flow.protocol.value} {flow.virtual}"  # a service that awaits its first checks is only in the snapshot
     if report.service is not None:
         service = report.service.service
         name = str(service.key)
         persistent = f", persistent {service.persistence_timeout_s} s" if service.persistence_timeout_s else ""
         rows.append(("virtual server", f"{name}, {service.scheduler}{persistent}"))
     virtual = next((service for service in snapshot.balancer.services if is_same(name, title(service))), None)
-    rows += [("server", _server(report.trace)), ("why", _why(report, virtual))]
+    rows += [("server", _server(report.trace)), ("reason", _why(report, virtual))]
     if virtual is not None:
-        rows += [("not used", text) for text in _unused(virtual, snapshot.taken_at)]
-    rows += [("but", _master_elsewhere(flow.virtual.address, snapshot)), _firewall(report, snapshot)]
+        rows += [("skipped", text) for text in _unused(virtual, snapshot.taken_at)]
+    rows += [("warning", _master_elsewhere(flow.virtual.address, snapshot)), _firewall(report, snapshot)]
     client = flow.client if flow.client.port else flow.client.address
     return [f"{flow.protocol.value} {client} to {flow.virtual}", *(f"  {label:<14}  {text}" for label, text in rows if text)]
 
 
 def _server(trace: Trace) -> str:
-    """Name the server, or those of which the scheduler picks one: the kernel's IPVS does not show whose turn it is."""
+    """Return the server, or the scheduler's candidates: IPVS does not expose which server is next."""
     if trace.server:
         return str(trace.server)
     return f"one of {', '.join(map(str, trace.candidates))}" if trace.candidates else "none"
@@ -133,46 +134,46 @@ def _why(report: TraceReport, virtual: ServiceSnapshot | None) -> str:
     remaining = "" if trace.expires_s is None else f"{trace.expires_s:.0f} s"
     match trace.by:
         case Traced.CONNECTION:
-            return f"this connection exists; it is kept for {remaining} without a packet"
+            return f"existing connection; it expires after {remaining} without traffic"
         case Traced.TEMPLATE:
-            until = f"for {remaining}" if trace.expires_s else "while it has connections there"
-            return f"persistence: the client was there before, and goes there again {until}"
+            until = f"for {remaining}" if trace.expires_s else "while it has open connections"
+            return f"persistence: the client stays on this server {until}"
         case Traced.NO_SERVICE if virtual is not None and virtual.waits:
-            return "the virtual server takes no connections yet: it waits for the first results of its checks"
+            return "the virtual server is not accepting connections yet: waiting for the first health check results"
         case Traced.NO_SERVICE:
             return "no virtual server has this address and port"
         case Traced.ELSEWHERE:
-            return "another node has the address"
+            return "the VIP is on another node"
         case Traced.DENIED:
-            return "the client is denied: relevo access forget ends that"
+            return "the client is on the deny list; remove it with relevo access forget"
         case Traced.NO_SERVER:
             return _why_none(service)
         case Traced.SCHEDULER if virtual is not None and virtual.uses_sorry_server:
-            return f"this is the sorry server: the servers have weight {virtual.live_weight}, the quorum is {virtual.quorum}"
+            return f"sorry server: the real servers' weight is {virtual.live_weight}, below the quorum of {virtual.quorum}"
         case Traced.SCHEDULER:
             scheduler = service.service.scheduler if service else ""
-            text = f"the choice of {scheduler}: {HOW.get(scheduler, 'its own state')}"
+            text = f"selected by {scheduler} ({HOW.get(scheduler, 'from its internal state')})"
             if service and any(flag.endswith("-port") for flag in service.service.scheduler_flags):  # sh-port, mh-port
-                text += " and port, so name the client's port too"
-            return text if trace.server else f"{text}; the kernel does not say which it will be"
+                text += "; the hash includes the client's port, so give CLIENT:PORT"
+            return text if trace.server else f"{text}; IPVS does not expose which server is next"
 
 
 def _why_none(service: ServiceState | None) -> str:
-    """Say which servers take no connections; a scheduler that looks at the client may insist on one of them."""
+    """Explain why no server is available. A hashing scheduler may select an unavailable server although others are up."""
     if service is None or not service.servers:
-        return "the virtual server has no server"
+        return "the virtual server has no real server in service"
     reasons = [
-        f"{state.server.endpoint} has {'as many connections as it may' if state.overloaded else 'weight 0'}"
+        f"{state.server.endpoint} has {'reached its connection limit' if state.overloaded else 'weight 0'}"
         for state in service.servers
         if state.overloaded or not state.server.weight
     ]
     if len(reasons) == len(service.servers):
-        return f"no server takes connections: {'; '.join(reasons)}"
-    return f"{service.service.scheduler} finds none for this client: {'; '.join(reasons) or 'all are full'}"
+        return f"no server is available: {'; '.join(reasons)}"
+    return f"{service.service.scheduler} found no server for this client: {'; '.join(reasons) or 'all are full'}"
 
 
 def _unused(virtual: ServiceSnapshot, now: float) -> list[str]:
-    """Name the servers that are up, and that the client cannot get."""
+    """List the servers that are up but that this client cannot be sent to."""
     unused = [real for real in virtual.real_servers if real.unused]
     named = [f"{real.endpoint}: {explain.remarks(real, now)[-1]}" for real in unused[: explain.MAX_NAMED]]
     more = len(unused) - len(named)
@@ -180,25 +181,25 @@ def _unused(virtual: ServiceSnapshot, now: float) -> list[str]:
 
 
 def _master_elsewhere(address: str, snapshot: Snapshot) -> str:
-    """Say who has the address if VRRP moves it and it is not here."""
+    """Return a warning if the address is a VRRP VIP that this node does not hold."""
     if (instance := explain.moved_elsewhere(snapshot, address)) is None:
         return ""
-    master = f"the master is {instance.master_address}" if instance.master_address else "no master is heard"
-    return f"the address is not on this node: {instance.name} is {instance.state}, {master}"
+    master = f"the master is {instance.master_address}" if instance.master_address else "no master is known"
+    return f"the VIP is not on this node: {instance.name} is {instance.state}, {master}"
 
 
 def _firewall(report: TraceReport, snapshot: Snapshot) -> tuple[str, str]:
-    """Return the row of the host's firewall, which decides first. Only recent drops speak against the server that is named."""
+    """Return the row for the host firewall, which filters packets first. Only recent drops make it a warning."""
     filtered = explain.firewall(snapshot.balancer, snapshot.taken_at)
     if filtered is None or report.service is None or report.trace.by is Traced.CONNECTION:
         return "", ""
-    return "but" if explain.is_filtering(snapshot.balancer, snapshot.taken_at) else "note", str(filtered)
+    return "warning" if explain.is_filtering(snapshot.balancer, snapshot.taken_at) else "note", str(filtered)
 
 
 def _watch(run_dir: str | None, filters: list[ConnectionFilter], *, as_json: bool) -> None:
-    """Print the connections that there are, then what is new and what has gone, a line each."""
+    """Print the existing connections, then one line for each connection that opens or closes."""
     former: dict[tuple[Protocol, Endpoint, Endpoint], Connection] = {}
-    new = "open"  # those of the first look were opened at some time before
+    new = "open"  # connections in the first poll were already open
     while True:
         present = {
             (connection.protocol, connection.client, connection.virtual): connection

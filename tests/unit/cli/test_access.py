@@ -1,4 +1,4 @@
-"""``relevo access``: what it asks of the daemon, and what it shows."""
+"""``relevo access``: its requests to the daemon and its output."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ FOUND = Listings(
 
 
 @pytest.fixture
-def asked(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+def sent(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     requests: list[Any] = []
     monkeypatch.setattr(access, "ask_daemon", lambda _, request: requests.append(request) or FOUND)
     return requests
 
 
-def test_it_changes_and_shows_what_is_listed(asked: list[Any]) -> None:
+def test_deny_sends_the_prefixes_and_prints_the_lists(sent: list[Any]) -> None:
     done = CliRunner().invoke(access.access, ["deny", "192.0.2.0/24", "192.0.2.7", "--limit", "2"])
-    assert asked == [schema.Access(deny=["192.0.2.0/24", "192.0.2.7"], limit=2)]
+    assert sent == [schema.Access(deny=["192.0.2.0/24", "192.0.2.7"], limit=2)]
     assert done.stdout.splitlines() == [
         "2 denied, 1 always allowed",
         f"  deny   {'192.0.2.0/24':<39}  {17:>12}  from a file",
@@ -38,11 +38,11 @@ def test_it_changes_and_shows_what_is_listed(asked: list[Any]) -> None:
     ]
 
 
-def test_an_action_needs_a_prefix(asked: list[Any]) -> None:
+def test_an_action_needs_a_prefix(sent: list[Any]) -> None:
     assert CliRunner().invoke(access.access, ["deny"]).exit_code == 2
     assert CliRunner().invoke(access.access, []).exit_code == 0
     assert CliRunner().invoke(access.access, ["forget", "::/0"]).exit_code == 0
-    assert asked == [schema.Access(limit=20), schema.Access(forget=["::/0"], limit=0)]
+    assert sent == [schema.Access(limit=20), schema.Access(forget=["::/0"], limit=0)]
 
 
 @pytest.fixture
@@ -64,19 +64,19 @@ def changes(monkeypatch: pytest.MonkeyPatch) -> list[schema.Access]:
 @pytest.mark.parametrize(
     ("prefixes", "who"),
     [
-        ("0.0.0.0/0", "every IPv4 client that is not always allowed"),
-        ("0.0.0.0/1 128.0.0.0/1", "every IPv4 client that is not always allowed"),
-        ("::/0", "every IPv4 and IPv6 client that is not always allowed"),
-        ("192.0.2.7/24", "all of them"),
+        ("0.0.0.0/0", "all IPv4 clients that are not on the allow list"),
+        ("0.0.0.0/1 128.0.0.0/1", "all IPv4 clients that are not on the allow list"),
+        ("::/0", "all IPv4 and IPv6 clients that are not on the allow list"),
+        ("192.0.2.7/24", "all of these addresses"),
     ],
 )
-def test_a_terminal_is_asked_before_what_looks_like_a_slip(
+def test_suspicious_deny_prompts_on_a_terminal(
     prefixes: str, who: str, changes: list[schema.Access], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(access, "_has_terminal", lambda: True)
     words = ["deny", *prefixes.split()]
     refused = CliRunner().invoke(access.access, words, input="\n")
-    assert f"Deny {who}? Connections from there" in refused.stderr
+    assert f"Deny {who} (open or recently closed connections:" in refused.stderr
     assert (refused.exit_code, changes) == (1, [])
     CliRunner().invoke(access.access, words, input="y\n")
     CliRunner().invoke(access.access, [*words, "--yes"])
@@ -85,13 +85,15 @@ def test_a_terminal_is_asked_before_what_looks_like_a_slip(
 
 
 @pytest.mark.parametrize(
-    ("prefix", "said"),
+    ("prefix", "message"),
     [
-        ("0.0.0.0/0", "nobody is let in: every IPv4 client is denied"),
-        ("192.0.2.7/24", "192.0.2.7/24 means 192.0.2.0/24: 256 addresses"),
+        ("0.0.0.0/0", "warning: all IPv4 clients are now denied"),
+        ("192.0.2.7/24", "192.0.2.7/24 has host bits set and means 192.0.2.0/24 (256 addresses)"),
     ],
 )
-def test_a_script_is_obeyed_and_told(prefix: str, said: str, changes: list[schema.Access]) -> None:
+def test_suspicious_deny_without_a_terminal_is_applied_with_a_warning(
+    prefix: str, message: str, changes: list[schema.Access]
+) -> None:
     done = CliRunner().invoke(access.access, ["deny", prefix])
-    assert (done.exit_code, done.stderr, len(changes)) == (0, f"relevo: {said}\n", 1)
-    assert done.stdout.splitlines()[1] == "clients with open connections: 3; connections ended: 7"
+    assert (done.exit_code, done.stderr, len(changes)) == (0, f"relevo: {message}\n", 1)
+    assert done.stdout.splitlines()[1] == "clients with open connections: 3; connections closed: 7"

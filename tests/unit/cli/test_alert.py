@@ -1,4 +1,4 @@
-"""``relevo alert test`` says "accepted" only of what the other side has taken."""
+"""``relevo alert test`` prints "accepted" only if the receiver confirmed the alert."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from relevo.observe.snapshot import MailSnapshot
 from tests.unit.cli.test_completion import SHOWN
 
 
-@pytest.mark.parametrize(("status", "said"), [(200, "accepted\n"), (202, "received (status 202); "), (0, "received; ")])
-def test_the_status_of_the_receiver_decides_the_word(status: int, said: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("status", "message"), [(200, "accepted\n"), (202, "received (HTTP 202), "), (0, "received, but ")])
+def test_webhook_result_depends_on_the_http_status(status: int, message: str, monkeypatch: pytest.MonkeyPatch) -> None:
     after = replace(SHOWN, mail=MailSnapshot(delivered=1), webhook=MailSnapshot(delivered=1, last_status=status))
     answers = iter([SHOWN, None, after])
     monkeypatch.setattr(alert, "ask_daemon", lambda *_: next(answers))
     result = CliRunner().invoke(alert.test)
     assert result.exit_code == 0
-    assert result.output.startswith(f"mail: accepted\nwebhook: {said}")
+    assert result.output.startswith(f"mail: accepted\nwebhook: {message}")

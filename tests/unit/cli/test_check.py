@@ -1,4 +1,4 @@
-"""``relevo check``: what it counts at the end."""
+"""The summary line of ``relevo check``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from relevo.cli.check import check
 
 
-def test_the_counts_are_english(tmp_path: Path) -> None:
+def test_summary_pluralises_only_countable_severities(tmp_path: Path) -> None:
     file = tmp_path / "test.conf"
     file.write_text("vrrp_instance A {\ninterface\nvirtual_router_id\n}\nvrrp_instance B {\n}\n")
     done = CliRunner().invoke(check, ["--offline", str(file)])

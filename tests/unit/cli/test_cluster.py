@@ -1,4 +1,4 @@
-"""``relevo cluster status``: the directors side by side, and which one differs."""
+"""``relevo cluster status``: the table of nodes and their differences."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def status(monkeypatch: pytest.MonkeyPatch, *options: str, **balancer: object) -
     return CliRunner().invoke(cluster.cluster, ["status", *options])
 
 
-def test_a_digest_that_most_have_not_is_marked(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_minority_digest_is_marked(monkeypatch: pytest.MonkeyPatch) -> None:
     directors = (
         replace(OWN, rate=100.0, services="0badf11e", level="ok", masters=("VI_1", "VI_2")),
         replace(OTHER, rate=300.0, table="90c2217f", level="warning", problems=1, worst="a server is down"),
@@ -29,35 +29,35 @@ def test_a_digest_that_most_have_not_is_marked(monkeypatch: pytest.MonkeyPatch) 
     )
     silent = (SilentDirectorSnapshot(address="192.0.2.4", since_at=NOW - 7),)
     assert status(monkeypatch, directors=directors, silent_directors=silent).stdout.splitlines() == [
-        "director             address          routes  share    new/s  file       table      heard",
-        "lb1                  -                     2   25 %      100  0badf11e!  77ab01de   this one",
+        "node                 address          routes  share    new/s  config     table      last seen",
+        "lb1                  -                     2   25 %      100  0badf11e!  77ab01de   this node",
         "  master of VI_1, VI_2; all is well",
         "lb2                  192.0.2.2             2   75 %      300  3f9a0c11   90c2217f!  5.0 s ago",
         "  WARNING a server is down",
         "lb3                  192.0.2.2             2    0 %        0  3f9a0c11   77ab01de   5.0 s ago",
         "  CRITICAL a service is down (and 2 more)",
-        "-                    192.0.2.4        SILENT for 7.0 s",
+        "-                    192.0.2.4        UNREACHABLE for 7.0 s",
     ]
 
 
 @pytest.mark.parametrize(
     ("other", "exit_status"), [(OTHER, 0), (replace(OTHER, table="0"), 1), (replace(OTHER, services="0"), 1)]
 )
-def test_the_status_says_whether_all_are_the_same(
+def test_exit_status_is_1_if_the_nodes_differ(
     monkeypatch: pytest.MonkeyPatch, other: DirectorPeerSnapshot, exit_status: int
 ) -> None:
     done = status(monkeypatch, "-j", directors=(OWN, other))
     assert (done.exit_code, [director["name"] for director in json.loads(done.stdout)]) == (exit_status, ["lb1", "lb2"])
 
 
-def test_idle_directors_of_a_former_release_have_no_share_and_are_not_called_well(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_nodes_of_an_older_release_show_no_share_and_no_health(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [line.split()[3] for line in status(monkeypatch, directors=(OWN, OTHER)).stdout.splitlines()] == ["share", "-", "-"]
 
 
-def test_a_node_that_knows_no_others_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "no other directors" in str(status(monkeypatch).exception)
+def test_node_without_peers_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "no known peers" in str(status(monkeypatch).exception)
 
 
-@pytest.mark.parametrize(("changes", "said"), [({}, ""), ({"table": "0"}, "! they send"), ({"services": "0"}, "! their fil")])
-def test_a_mark_is_explained(monkeypatch: pytest.MonkeyPatch, changes: dict[str, str], said: str) -> None:
-    assert status(monkeypatch, directors=(OWN, replace(OTHER, **changes))).stderr[:11] == said
+@pytest.mark.parametrize(("changes", "start"), [({}, ""), ({"table": "0"}, "! server st"), ({"services": "0"}, "! configura")])
+def test_difference_is_explained_on_stderr(monkeypatch: pytest.MonkeyPatch, changes: dict[str, str], start: str) -> None:
+    assert status(monkeypatch, directors=(OWN, replace(OTHER, **changes))).stderr[:11] == start

@@ -18,7 +18,9 @@ from relevo.cli.colours import state_text
         (False, "", "FAULT", "FAULT"),
     ],
 )
-def test_a_state(monkeypatch: pytest.MonkeyPatch, terminal: bool, no_color: str, state: str, text: str) -> None:
+def test_state_is_coloured_only_on_a_terminal_without_no_color(
+    monkeypatch: pytest.MonkeyPatch, terminal: bool, no_color: str, state: str, text: str
+) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: terminal)
     monkeypatch.setenv("NO_COLOR", no_color)
     assert state_text(state) == text

@@ -1,4 +1,4 @@
-"""How a command ends."""
+"""Exit handling of commands."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relevo.cli import main
 
 
 @pytest.mark.parametrize("closed", ["stdout", "stderr"])
-def test_an_output_that_the_caller_has_closed_changes_no_status(closed: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_output_does_not_change_the_exit_status(closed: str, monkeypatch: pytest.MonkeyPatch) -> None:
     ended: list[int] = []
     monkeypatch.setattr(os, "_exit", ended.append)
     monkeypatch.setattr(sys, closed, None)

@@ -1,4 +1,4 @@
-"""The shell completes names that the daemon has, and a misprint has a suggestion."""
+"""Shell completion of the daemon's names, and suggestions for mistyped commands."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ def test_without_a_daemon_nothing_is_completed(monkeypatch: pytest.MonkeyPatch) 
     assert completed("failover") == []
 
 
-def test_every_parameter_that_is_a_file_or_a_folder_has_the_shell_complete_those() -> None:
+def test_every_path_parameter_has_file_completion() -> None:
     context = click.Context(relevo)
     commands = [relevo.get_command(context, name) for name in relevo.list_commands(context)]
     commands += [inner for command in commands for inner in getattr(command, "commands", {}).values()]
-    names = ("file", "files", "former", "latter", "other", "path", "run_dir", "state_dir", "keep_logs")
+    names = ("file", "files", "old_file", "new_file", "other", "path", "run_dir", "state_dir", "keep_logs")
     paths = [(command.name, param) for command in commands if command for param in command.params if param.name in names]
     texts = [(name, param.name) for name, param in paths if param.type is click.STRING]
     assert len(paths) > 20

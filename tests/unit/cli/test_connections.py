@@ -1,4 +1,4 @@
-"""``relevo connections``: which ones it lists, counts and drops."""
+"""``relevo connections``: listing, counting and dropping."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from relevo.model.service_table import Connection
 from tests.unit.in_process_daemon import FIRST, SECOND, VIRTUAL, Running, connection, real_server
 
 
-def test_connections_are_chosen_by_every_option_and_dropped_only_when_that_is_meant(running: Running, served_port: int) -> None:
+def test_every_filter_applies_and_drop_needs_a_filter_or_all(running: Running, served_port: int) -> None:
     def count(*options: object) -> int:
         return int(running.relevo("connections", "--count", *options).out)
 
@@ -26,7 +26,7 @@ def test_connections_are_chosen_by_every_option_and_dropped_only_when_that_is_me
             0,
         ]
         _, shown, more = running.relevo("connections", "--limit", 1)
-        assert (len(shown.splitlines()), more) == (2, "1 more: --limit 0 shows all\n")
+        assert (len(shown.splitlines()), more) == (2, "1 more not shown; use --limit 0 to list all\n")
         assert running.relevo("connections", "--limit", 2).err == ""
         (listed,) = json.loads(running.relevo("connections", "-j", "--client", ours).out)["connections"]
         assert listed["server"]["address"] == server
@@ -38,7 +38,7 @@ def test_connections_are_chosen_by_every_option_and_dropped_only_when_that_is_me
         assert json.loads(running.relevo("connections", "-j", "--drop", "--all").out) == {"dropped": 1}
 
 
-def test_the_table_is_as_wide_as_its_cells_and_a_template_of_a_mark_has_no_address() -> None:
+def test_columns_fit_their_cells_and_a_mark_template_has_no_address() -> None:
     ends = {"virtual": Endpoint("192.0.2.80", 80), "server": Endpoint("10.0.0.1", 8080), "protocol": Protocol.TCP}
     connections = [
         Connection(client=Endpoint("2001:db8::1", 40_000), state="ESTABLISHED", expires_s=None, **ends),

@@ -1,4 +1,4 @@
-"""``relevo digest`` beside keepalived's genhash."""
+"""``relevo digest``, compared with keepalived's genhash."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def ask(*arguments: str) -> Result:
     return CliRunner().invoke(digest, arguments)
 
 
-def test_it_prints_what_genhash_does() -> None:
+def test_digest_matches_genhash() -> None:
     with server(answering(PAGE)) as target:
         done = ask(f"http://{target}/a?b")
         command = [program("genhash"), "-s", target.address, "-p", str(target.port), "-u", "/a?b"]
@@ -28,30 +28,30 @@ def test_it_prints_what_genhash_does() -> None:
     assert theirs.splitlines()[-1].endswith(HELLO)
 
 
-def test_several_servers_have_a_line_each_and_one_that_fails_has_the_reason() -> None:
+def test_each_server_gets_a_line_and_a_failure_shows_its_reason() -> None:
     with server(answering(PAGE)) as one, server(answering(PAGE.replace(b"hello", b"Hello"))) as other:
         done = ask("http://www.example.com/", "--server", str(one), "--server", str(other), "--server", f"{ADDRESS}:1")
     assert done.exit_code == 1
     assert [line.split()[0] == HELLO for line in done.stdout.splitlines()] == [True, False]
-    assert done.stderr == f"relevo: http://www.example.com/ of {ADDRESS}:1: connection refused\n"
+    assert done.stderr == f"relevo: http://www.example.com/ from {ADDRESS}:1: connection refused\n"
 
 
-def test_the_page_of_an_error_is_printed_with_a_warning() -> None:
+def test_digest_of_an_error_page_is_printed_with_a_warning() -> None:
     with server(answering(PAGE.replace(b"200 OK", b"404 Not Found"))) as target:
         done = ask(f"http://{target}/")
     assert (done.stdout.split()[0], done.exit_code) == (HELLO, 0)
-    assert "this is the page of status 404" in done.stderr
+    assert "the server returned HTTP 404" in done.stderr
 
 
 @pytest.mark.parametrize(
     "url", ["www.example.com", "ftp://x/", "http://", "http:///x", "http://[::1/", "http://[zz]/", "http://x:99999/"]
 )
-def test_what_is_no_url_is_refused(url: str) -> None:
+def test_invalid_url_is_a_usage_error(url: str) -> None:
     assert ask(url).exit_code == 2
 
 
 @pytest.mark.parametrize("name", ["nowhere", "10.0.0.300", "10.0.0.1:99999", "[::1", "::1:2:"])
-def test_a_server_is_an_address(name: str) -> None:
+def test_server_must_be_a_numeric_address(name: str) -> None:
     done = ask("http://www.example.com/", "--server", name)
     assert done.exit_code == 1
-    assert done.stderr.startswith("relevo: http://www.example.com/ of ")
+    assert done.stderr.startswith("relevo: http://www.example.com/ from ")

@@ -1,4 +1,4 @@
-"""``relevo doctor``, as far as it does not depend on the machine."""
+"""The host-independent output of ``relevo doctor``."""
 
 import json
 import platform
@@ -9,15 +9,18 @@ from click.testing import CliRunner
 from relevo.cli.doctor import doctor
 
 
-def test_it_says_how_many_connections_the_limit_of_open_files_leaves_to_the_proxy_plane():
+def test_proxy_connection_limit_follows_the_open_file_limit():
     answer = CliRunner().invoke(doctor, ["-j"])
     finding = {finding["name"]: finding for finding in json.loads(answer.stdout)}["plane proxy"]
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     assert finding["ok"]
-    assert finding["found"].startswith(f"needs nothing; started from here, it holds {limit // 2 - 128} connections")
+    assert finding["found"].startswith(f"always available; up to {limit // 2 - 128} connections")
 
 
-def test_it_says_why_the_proxy_plane_relays_in_python(monkeypatch):
+def test_missing_native_relay_is_reported(monkeypatch):
     monkeypatch.setattr(platform, "machine", lambda: "riscv64")
     answer = CliRunner().invoke(doctor, [])
-    assert "it relays in Python, at a lower rate, without its compiled relay: there is none for riscv64" in answer.stdout
+    assert (
+        "the native relay cannot be loaded, so the slower Python relay is used: architecture riscv64 is not supported"
+        in answer.stdout
+    )

@@ -1,4 +1,4 @@
-"""The ends of connections, as people write them in options."""
+"""Parsing of connection endpoints on the command line."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.unit.observe.test_health import node, server, service
         ("web", "web"),
     ],
 )
-def test_an_end(word: str, end: End | str) -> None:
+def test_valid_endpoint_is_parsed(word: str, end: End | str) -> None:
     assert EndType(or_group=True).convert(word, None, None) == end
 
 
@@ -33,12 +33,12 @@ def test_an_end(word: str, end: End | str) -> None:
     ("word", "or_group"),
     [("192.0.2.1:65536", True), ("192.0.2.300", True), ("web:80:1", True), ("web", False), ("", False)],
 )
-def test_what_is_none(word: str, or_group: bool) -> None:
+def test_invalid_endpoint_is_rejected(word: str, or_group: bool) -> None:
     with pytest.raises(click.BadParameter):
         EndType(or_group=or_group).convert(word, None, None)
 
 
-def test_a_group_stands_for_its_members_unless_one_is_a_mark(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_group_expands_to_its_members_unless_it_has_a_firewall_mark(monkeypatch: pytest.MonkeyPatch) -> None:
     members = [{"group": "web"}, {"group": "web", "port": 443, "protocol": "UDP"}, {"port": 25}, {"group": "marked", "mark": 7}]
     monkeypatch.setattr(endpoint_args, "ask_daemon", lambda *_: node(*(service(server(1), **member) for member in members)))
     assert virtual_ends("web", None) == [End("192.0.2.80", 80, Protocol.TCP), End("192.0.2.80", 443, Protocol.UDP)]

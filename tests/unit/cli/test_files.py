@@ -1,4 +1,4 @@
-"""The commands that work on files and need no daemon: what they print, write and end with."""
+"""Commands that work on files without a daemon: their output, the files that they write, and their exit statuses."""
 
 from __future__ import annotations
 
@@ -70,40 +70,40 @@ def run(line: str) -> Result:
         ("config -j --schema", 0, '"$ref":"', ""),
         ("config missing", 4, "", "missing"),
         ("pair missing", 4, "", "missing"),
-        ("pair tidy other", 5, "finding", "virtual_router_id"),
+        ("pair tidy other", 5, "issue", "virtual_router_id"),
         ("pair -j tidy other", 5, '"severity":', ""),
     ],
 )
-def test_a_command_line(line: str, status: int, out: str, err: str) -> None:
+def test_command_has_the_expected_exit_status_and_output(line: str, status: int, out: str, err: str) -> None:
     done = run(line)
     assert (done.exit_code, bool(done.stdout), bool(done.stderr)) == (status, bool(out), bool(err)), done.output
     assert (out in done.stdout, err in done.stderr) == (True, True), done.output
     assert Path("untidy").read_bytes() == UNTIDY.encode()
 
 
-def test_the_model_has_no_secrets() -> None:
+def test_config_masks_secrets() -> None:
     printed = run("config tidy").stdout
     assert (json.loads(printed)["vrrp_instances"][0]["name"], "sesame" in printed) == ("V", False)
 
 
-def test_the_other_nodes_file_agrees_with_the_first() -> None:
+def test_generated_peer_file_is_consistent_with_its_source() -> None:
     Path("backup").write_text(run("pair tidy").stdout)
     assert "state BACKUP" in Path("backup").read_text()
     done = run("pair tidy backup")
-    assert (done.exit_code, done.output) == (0, "the files agree\n")
+    assert (done.exit_code, done.output) == (0, "the files are consistent\n")
 
 
-def test_a_file_is_written_with_its_line_ends_and_only_if_that_changes_it() -> None:
+def test_fmt_keeps_line_endings_and_writes_only_changed_files() -> None:
     before = Path("tidy").stat().st_ino
     assert run("fmt -w untidy").output == run("fmt -w tidy").output == ""
     assert (Path("untidy").read_bytes(), Path("tidy").stat().st_ino) == (TIDY.replace("\n", "\r\n").encode(), before)
 
 
-def test_a_layout_that_would_change_the_meaning_is_not_written(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fmt_does_not_write_if_the_meaning_would_change(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fmt, "formatted", lambda text: text.replace("150", "15"))
     assert (run("fmt -w tidy").exit_code, Path("tidy").read_text()) == (4, TIDY)
 
 
-def test_a_file_with_random_numbers_and_no_seed_is_laid_out() -> None:
+def test_fmt_accepts_random_numbers_without_a_seed() -> None:
     Path("drawn").write_text("global_defs {\nrouter_id lb${_RANDOM 1 999999999}\n}\n")
     assert run("fmt drawn").output == "global_defs {\n    router_id lb${_RANDOM 1 999999999}\n}\n"

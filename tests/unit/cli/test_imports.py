@@ -23,9 +23,7 @@ HEAVY = {"asyncio", "dataclasses", "email", "hashlib", "http", "logging", "ssl",
         ("events", "", "relevo.api.client", {"relevo.config", "relevo.planes"}),
     ],
 )
-def test_a_command_that_runs_often_loads_only_what_it_needs(
-    words: str, text: str, needed: str, unwanted: set[str], tmp_path: Path
-) -> None:
+def test_frequent_command_imports_no_slow_modules(words: str, text: str, needed: str, unwanted: set[str], tmp_path: Path) -> None:
     file = tmp_path / "test.conf"
     file.write_text(text)
     arguments = [*words.split(), str(file) if text else "--help"]  # without --help, the command would connect to a daemon

@@ -1,4 +1,4 @@
-"""``relevo lab``: what it prints about a drill."""
+"""The output of ``relevo lab``."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.unit.in_process_daemon import FIRST, following, relevo, service, unti
 STEP = "[fd00:6::100]:443: it returns"
 
 
-def test_a_step_for_a_service_of_ipv6_has_its_address(
+def test_ipv6_address_in_a_step_name_is_not_parsed_as_markup(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     class Drill:
@@ -46,42 +46,42 @@ FILE = "@lb1 global_defs {\n@lb1 startup_script /bin/true\n@lb1 }\n" + service(8
 
 
 @pytest.mark.parametrize(("passed", "status"), [((True, True), 0), ((True, False), 1)])
-def test_a_drill_fails_with_any_of_its_steps(
+def test_drill_fails_if_any_step_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, passed: tuple[bool, ...], status: int
 ) -> None:
     def run(drill: lab.Drill) -> Iterator[Outcome]:
         drill.cluster.log_file(drill.cluster.topology.directors[1]).write_text("its log")
         ids = [director.config_id for director in drill.cluster.topology.directors]
-        return (Outcome("step", well, f"{ids} at {drill.cluster.speed_up:g}", 0.1234, "a detail") for well in passed)
+        return (Outcome("step", ok, f"{ids} at {drill.cluster.speed_up:g}", 0.1234, "a detail") for ok in passed)
 
     monkeypatch.setattr(lab.Drill, "run", run)
     (file := tmp_path / "file").write_text(FILE)
     words = ("lab", "drill", "--stage", "loopback", file, file)
     programs = relevo(*words, "-j", "-i", "lb1", "--speed-up", 5, "--keep-logs", tmp_path / "logs")
     step = {"step": "step", "measured": "['lb1', None] at 5", "seconds": 0.123, "detail": "a detail"}
-    assert (programs.status, json.loads(programs.out)) == (status, [{**step, "passed": well} for well in passed])
+    assert (programs.status, json.loads(programs.out)) == (status, [{**step, "passed": ok} for ok in passed])
     assert ("startup_script" in programs.err, (tmp_path / "logs/director-2.log").read_text()) == (True, "its log")
     for options in ((), ("--details",)):
         people = relevo(*words, *options)
         assert (people.status, f"{sum(passed)} of 2 steps passed" in people.out) == (status, True)
-        assert ("a detail" in people.out, "startup_script" in people.err, "Sped up" in people.err) == (
+        assert ("a detail" in people.out, "startup_script" in people.err, "Speed-up" in people.err) == (
             bool(options),
             False,
             False,
         )
 
 
-def test_a_lab_stands_until_a_signal_removes_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lab_runs_until_a_signal_removes_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lab.Cluster, "start_director", lambda cluster, director: cluster.run_dir(director).mkdir())
     (file := tmp_path / "file").write_text(FILE)
     with following("lab", file, "--stage", "loopback") as lines:
-        until(lambda: "Ctrl-C removes it." in lines())
+        until(lambda: "Press Ctrl-C to stop and remove the lab." in lines())
         run_dir = Path(next(line for line in lines() if line.startswith("relevo status")).split()[-1])
         assert (run_dir.exists(), errno_of(lambda: socket.create_connection((FIRST, 8080)).close())) == (True, 0)
     assert (run_dir.exists(), errno_of(socket.create_connection, (FIRST, 8080))) == (False, errno.ECONNREFUSED)
 
 
-def test_the_lab_s_libraries_come_with_the_lab_and_with_nothing_else() -> None:
+def test_lab_libraries_are_only_in_the_lab_and_dev_extras() -> None:
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
     assert tuple(requirement.partition(">")[0] for requirement in extras["lab"]) == lab.LIBRARIES
@@ -90,7 +90,7 @@ def test_the_lab_s_libraries_come_with_the_lab_and_with_nothing_else() -> None:
 
 
 @pytest.mark.slow
-def test_without_its_libraries_every_command_loads_and_the_lab_says_what_to_install(tmp_path: Path) -> None:
+def test_without_lab_libraries_all_commands_load_and_lab_prints_an_install_hint(tmp_path: Path) -> None:
     (file := tmp_path / "file").write_text(FILE)
     without = f"""
 import sys
@@ -106,10 +106,10 @@ main.main()
     assert "pip install '.[lab]'" in done.stderr
 
 
-def test_what_is_wrong_with_the_options_is_said_before_the_drill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_options_are_reported_before_the_drill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lab.Drill, "run", lambda _: iter(()))
     (file := tmp_path / "file").write_text(FILE)
     words = ("lab", "drill", "--stage", "loopback", file)
     assert relevo(*words, "-i", "lb1", "-i", "lb2").status == 2
     ran = relevo(*words, "--keep-logs", file / "logs")
-    assert (ran.status, ran.err) == (1, f"relevo: cannot keep logs in {file / 'logs'}: Not a directory\n")
+    assert (ran.status, ran.err) == (1, f"relevo: cannot create log directory {file / 'logs'}: Not a directory\n")

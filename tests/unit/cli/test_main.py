@@ -1,4 +1,4 @@
-"""How any command ends: with a status that scripts know, and a sentence in place of a traceback."""
+"""Every command ends with a documented exit status, and with a message instead of a traceback."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def called(monkeypatch: pytest.MonkeyPatch, command: Callable[..., object], *wor
 
 
 @pytest.mark.parametrize(
-    ("error", "status", "said"),
+    ("error", "status", "message"),
     [
         (HostError("no way"), 1, "relevo: no way\n"),
         (HostError("no way", hint="go round"), 1, "relevo: no way\n  hint: go round\n"),
@@ -32,32 +32,34 @@ def called(monkeypatch: pytest.MonkeyPatch, command: Callable[..., object], *wor
         (SystemExit(3), 3, ""),
     ],
 )
-def test_what_ends_a_command(monkeypatch: pytest.MonkeyPatch, error: BaseException, status: int, said: str) -> None:
+def test_exception_maps_to_an_exit_status_and_a_message(
+    monkeypatch: pytest.MonkeyPatch, error: BaseException, status: int, message: str
+) -> None:
     def command() -> None:
         raise error
 
-    assert called(monkeypatch, command) == (status, "", said)
+    assert called(monkeypatch, command) == (status, "", message)
 
 
-def test_what_was_printed_last_is_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_output_is_flushed_on_exit(monkeypatch: pytest.MonkeyPatch) -> None:
     assert called(monkeypatch, lambda: sys.exit(sys.stdout.write("end"))) == (3, "end", "")
 
 
 @pytest.mark.parametrize(
-    ("word", "status", "said"),
+    ("word", "status", "message"),
     [
         ("--version", 0, __version__),
-        ("--help", 0, "Run the daemon."),
+        ("--help", 0, "Run the daemon in the foreground."),
         ("statsu", 2, "Did you mean status?"),
         ("--nonsense", 2, "No such option"),
     ],
 )
-def test_words_that_are_no_command(word: str, status: int, said: str) -> None:
+def test_global_options_and_unknown_commands(word: str, status: int, message: str) -> None:
     ran = relevo(word)
-    assert (ran.status, said in (ran.err if status else ran.out)) == (status, True), ran
+    assert (ran.status, message in (ran.err if status else ran.out)) == (status, True), ran
 
 
-def test_text_steers_no_terminal_and_colours_reach_no_pipe(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_control_characters_are_escaped_and_colours_are_not_piped(monkeypatch: pytest.MonkeyPatch) -> None:
     def command() -> None:
         echo("\x1b[31mred\x1b[0m \x1b]0;title", styled=True)
         echo("\x1b[31m", nl=False, err=True)
@@ -67,7 +69,7 @@ def test_text_steers_no_terminal_and_colours_reach_no_pipe(monkeypatch: pytest.M
     assert (out[:4], out[-9:], "\x1b" in out + err, err[-4:]) == ("red ", ";title\n[]", False, "[31m")
 
 
-def test_a_terminal_without_utf_8_gets_other_characters(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_non_utf8_terminal_gets_ascii_replacements(monkeypatch: pytest.MonkeyPatch) -> None:
     def command() -> None:
         sys.stdout.reconfigure(encoding="ascii", errors=sys.stdout.errors)
         echo("1 → 2 … año")
@@ -75,7 +77,7 @@ def test_a_terminal_without_utf_8_gets_other_characters(monkeypatch: pytest.Monk
     assert called(monkeypatch, command).out == "1 -> 2 ... a\\xf1o\n"
 
 
-def test_a_word_that_is_no_utf_8_is_the_same_name_in_a_request_and_in_an_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_non_utf8_argument_is_encoded_the_same_in_requests_and_replies(monkeypatch: pytest.MonkeyPatch) -> None:
     word = b"a\xf1o".decode(errors="surrogateescape")
     asked = called(monkeypatch, lambda given: echo(msgspec.json.encode({given: [given, 1]})), word).out
     assert asked.encode() == json_of({word: (word, 1)}) + b"\n"

@@ -1,4 +1,4 @@
-"""What ``relevo plan`` and ``relevo reload`` print, also of a daemon of a former release."""
+"""The output of ``relevo plan`` and ``relevo reload``, including replies from an older daemon."""
 
 from __future__ import annotations
 
@@ -48,30 +48,30 @@ def test_the_last_line_promises_only_what_is_known(monkeypatch, planned, ends):
 def test_findings_come_first_also_of_a_file_that_is_refused(monkeypatch):
     lines = run(monkeypatch, plan, knowing(Certainty.NOT_KNOWN, findings=["f:3: error: x"])).output.splitlines()
     assert (lines[0], lines[-1].endswith("the file has 1 finding")) == ("f:3: error: x", True)
-    assert lines[3:5] == ["Not known from here:", "  a, b, c and 2 more: whether clients notice it is not known"]
+    assert lines[3:5] == ["Impact unknown:", "  a, b, c and 2 more: the client impact cannot be predicted"]
     refused = run(monkeypatch, plan, schema.ReloadPlan(refused="no", findings=["f:3: error: x"]))
     assert (refused.exit_code, refused.output.splitlines()[0]) == (1, "f:3: error: x")
 
 
 @pytest.mark.parametrize(
-    ("reloaded", "says"),
+    ("reloaded", "expected"),
     [
         (schema.Reloaded(changes=[]), "nothing to do"),
         (schema.Reloaded(changes=[CHANGE], findings=["f:3: error: x"]), "f:3: error: x\n~ global_defs router_id: a → b"),
-        (schema.Reloaded(), "reloaded; a daemon of a former release says neither findings nor which settings changed"),
+        (schema.Reloaded(), "reloaded; the daemon is an older release and reports neither warnings nor changed settings"),
     ],
 )
-def test_a_reload_says_nothing_to_do_only_if_it_knows_that(monkeypatch, reloaded, says):
-    assert run(monkeypatch, reload, reloaded).output == f"{says}\n"
+def test_reload_prints_nothing_to_do_only_without_changes(monkeypatch, reloaded, expected):
+    assert run(monkeypatch, reload, reloaded).output == f"{expected}\n"
 
 
-def test_going_back_says_what_the_next_reload_will_read(monkeypatch):
+def test_rollback_warns_that_the_next_reload_reads_the_file(monkeypatch):
     back = schema.Reloaded(changes=[CHANGE], went_back=schema.WentBack(0.0, "/state/copy", "/etc/file"))
-    assert "/etc/file is not changed: the next reload or restart reads it" in run(monkeypatch, reload, back, "--former").output
+    assert "/etc/file was not changed: fix it before the next reload" in run(monkeypatch, reload, back, "--former").output
 
 
 @pytest.mark.parametrize(
     ("module", "answer"), [(reload, ControlError("unknown command 'reloadformer'; known: reload")), (plan, schema.ReloadPlan())]
 )
-def test_a_daemon_of_a_former_release_has_no_way_back(monkeypatch, module, answer):
-    assert "keeps no former file" in str(run(monkeypatch, module, answer, "--former").exception)
+def test_rollback_with_an_older_daemon_is_an_error(monkeypatch, module, answer):
+    assert "does not keep the previous configuration" in str(run(monkeypatch, module, answer, "--former").exception)

@@ -27,7 +27,7 @@ def reported(snapshot: Snapshot, capsys: pytest.CaptureFixture[str]) -> tuple[ob
     ("shown", "status", "words", "figure"),
     [
         (service(server(1), server(2)), 0, "OK - all is well", "servers_up=2;;;0;2"),
-        (service(server(1), server(2, **DOWN)), 1, "WARNING - TCP 192.0.2.80:80 lacks servers", "servers_up=1;;;0;2"),
+        (service(server(1), server(2, **DOWN)), 1, "WARNING - TCP 192.0.2.80:80 is degraded", "servers_up=1;;;0;2"),
         (service(server(1, **DOWN), up=False), 2, "CRITICAL - TCP 192.0.2.80:80 is down", "services_up=0;;;0;1"),
     ],
 )
@@ -39,7 +39,7 @@ def test_the_level_is_the_exit_status(shown, status, words, figure, capsys):
     assert figure in figures.split()
 
 
-def test_words_of_a_server_make_no_performance_data_and_no_long_output(capsys):
+def test_server_output_cannot_inject_performance_data_or_long_output(capsys):
     hostile = DOWN | {"checks": (replace(REFUSED, last_result="no | masters=9\nRELEVO OK " * 100),)}
     services = [service(server(number, **hostile), up=False, address=f"192.0.2.{number}") for number in range(1, 200)]
     _, lines = reported(node(*services), capsys)
@@ -49,14 +49,14 @@ def test_words_of_a_server_make_no_performance_data_and_no_long_output(capsys):
     assert len("\n".join(lines)) < 4000
 
 
-def test_figures_that_a_silent_process_has_are_left_out(capsys):
+def test_values_of_an_unresponsive_process_are_omitted(capsys):
     silent = WorkerSnapshot(role="balancer", pid=1, restarts=0, since_at=NOW, answered=False)
     code, lines = reported(replace(node(), workers=(silent,)), capsys)
     assert (code, lines[0].split(" | ")[1]) == (2, "problems=1;;;0")
 
 
 @pytest.mark.parametrize("words", ["", "-j", "-L", "--no-such-option", "two names"])
-def test_whatever_is_not_known_is_3(words: str, tmp_path: Path) -> None:
+def test_every_error_exits_3_unknown(words: str, tmp_path: Path) -> None:
     argv = [sys.executable, "-m", "relevo", "status", "--plugin", "--run-dir", str(tmp_path), *words.split()]
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (3, "")

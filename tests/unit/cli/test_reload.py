@@ -1,4 +1,4 @@
-"""``relevo plan``, ``reload`` and ``events`` on a daemon: what is foretold is done, and remembered."""
+"""``relevo plan``, ``reload`` and ``events`` against a daemon: the planned operations are applied and logged."""
 
 from __future__ import annotations
 
@@ -16,16 +16,14 @@ from tests.unit.in_process_daemon import FIRST, SECOND, Running, following, serv
 __all__ = ["events", "plan", "reload", "status"]  # they run in forks
 
 
-def test_a_plan_changes_nothing_and_has_the_lines_of_the_reload(
-    running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_plan_changes_nothing_and_matches_the_reload(running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(running.folder)
     assert running.relevo("reload") == (0, "", "nothing to do\n")
     Path("next").write_text(service(served_port, FIRST, check=""))
     planned = running.relevo("plan", "next")
     changes, operations, meaning = planned.out.split("\n\n")
     assert (planned.status, SECOND in changes, SECOND in operations, FIRST in planned.out) == (0, True, True, False)
-    assert meaning.startswith("What happens:") and SECOND in meaning
+    assert meaning.startswith("Client impact:") and SECOND in meaning
     assert json.loads(running.relevo("plan", "-j").out)["steps"] == []
     Path("next").replace(running.file)
     assert running.relevo("reload") == (0, f"{changes}\n\n{operations}\n", "")
@@ -36,17 +34,17 @@ def test_a_plan_changes_nothing_and_has_the_lines_of_the_reload(
         assert (refused.status, refused.out, str(running.file) in refused.err) == (1, "", True)
 
 
-def test_the_way_back_leaves_the_file_and_warns_until_that_is_read_again(running: Running, served_port: int) -> None:
+def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: Running, served_port: int) -> None:
     def kinds() -> list[str]:
         return [condition.kind for condition in running.ask(schema.Status()).conditions]
 
-    assert "no former configuration" in running.relevo("reload", "--former").err
+    assert "no previous configuration" in running.relevo("reload", "--former").err
     running.file.write_text(bad := service(served_port, FIRST, check="") + "virtual_servr {\n}\n")
     assert "virtual_servr" in running.relevo("reload").err
     planned, back = running.relevo("plan", "--former"), running.relevo("reload", "--former")
     assert (back.status, f"add server {SECOND}" in back.out, planned.out.startswith(back.out)) == (0, True, True)
     assert (running.file.read_text(), Kind.FORMER_IN_USE in kinds()) == (bad, True)
-    assert "reads it: somebody has gone back to the former configuration" in running.relevo("status").out
+    assert "will load it: rolled back to the previous configuration" in running.relevo("status").out
     *_, done = (event for event in running.ask(schema.Events()).events if event.kind == "reload")
     assert say(done.why or done.reason, "es").startswith("cambios: ")
     assert running.relevo("reload", "--former").out == ""
@@ -54,7 +52,7 @@ def test_the_way_back_leaves_the_file_and_warns_until_that_is_read_again(running
     assert Kind.FORMER_IN_USE not in kinds()
 
 
-def test_events_are_chosen_by_kind_name_and_number_and_followed(running: Running) -> None:
+def test_events_are_filtered_by_kind_name_and_count_and_can_be_followed(running: Running) -> None:
     def kinds(*options: object) -> list[str]:
         return [json.loads(line)["kind"] for line in running.relevo("events", "-j", *options).out.splitlines()]
 
@@ -74,15 +72,15 @@ def test_events_are_chosen_by_kind_name_and_number_and_followed(running: Running
         assert [line.split()[2] for line in lines()] == ["request", "reload", "request"]
 
 
-def test_a_plan_that_ends_an_outage_is_one_that_clients_notice(running: Running, served_port: int) -> None:
+def test_plan_that_ends_an_outage_reports_client_impact(running: Running, served_port: int) -> None:
     def plans(text: str, meaning: str) -> bool:
         running.shows(lambda snapshot: not snapshot.balancer.services[0].up)
         running.file.write_text(text)
         planned = running.relevo("plan")
         return meaning in planned.out and planned.err.endswith(": clients notice it\n")
 
-    good = service(served_port, FIRST, SECOND)  # nobody listens at the second
+    good = service(served_port, FIRST, SECOND)  # nothing listens on the second address
     running.reload(good.replace("rr\n", "rr\nquorum 2\n"))
-    assert plans(good, "the quorum is there again")
+    assert plans(good, "quorum is regained")
     running.reload(good.replace("retry 0", "retry 0\nconnect_port 1", 1))
-    assert plans(good, "out of service now, and may come back")
+    assert plans(good, "currently down and may return to service")

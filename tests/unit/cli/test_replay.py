@@ -1,4 +1,4 @@
-"""``relevo record`` and ``relevo replay``: files, exit statuses, and recordings of people who mean harm."""
+"""``relevo record`` and ``relevo replay``: files, exit statuses and malicious recordings."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ INSTANCE = VrrpInstance(name="V", interface="eth0", virtual_router_id=51, addres
 
 
 def recording(instance: VrrpInstance = INSTANCE, until: float = 10.0) -> bytes:
-    """A node that becomes master."""
+    """Return the recording of a node that becomes master."""
     simulation = Simulation()
     host = Host("lb1", simulation)
     host.kernel.add(SetAddress(host.kernel.add_link("eth0").index, "10.0.0.1", 24))
@@ -46,10 +46,10 @@ def test_decisions_are_shown_with_their_reasons_and_compared(tmp_path: Path) -> 
     file = tmp_path / "lb1.recording"
     file.write_bytes(recording())
     done = run("replay", str(file))
-    assert (done.returncode, done.stderr) == (0, "2 events; 2 decisions were made again, all as in the recording\n")
+    assert (done.returncode, done.stderr) == (0, "2 events; 2 decisions replayed, all match the recording\n")
     assert [line.split("  ", 1)[1] for line in done.stdout.splitlines()] == [
         "instance  V  BACKUP  started",
-        "instance  V  MASTER  no advert received for 3.61 s",
+        "instance  V  MASTER  elected after 3.61 s without an advert from another master",
     ]
     answer = json.loads(run("replay", "-j", str(file)).stdout)
     assert [event["state"] for event in answer["events"]] == ["BACKUP", "MASTER"]
@@ -77,37 +77,37 @@ def test_recording_of_another_release_is_replayed_and_only_its_wording_may_diffe
     assert ("Relevo 0.1.9 wrote this recording" in done.stderr) == (status == 1 and release == "0.1.9")
 
 
-def test_the_first_other_decision_is_shown_and_fails(tmp_path: Path) -> None:
+def test_first_differing_decision_is_shown_and_exits_1(tmp_path: Path) -> None:
     file = tmp_path / "lb1.recording"
     file.write_bytes(recording())
-    patient = "from relevo.fsm.vrrp.machine import VrrpMachine as M; M.master_down_s = lambda self: 9.0"
-    done = run("replay", str(file), before=patient)
+    slower = "from relevo.fsm.vrrp.machine import VrrpMachine as M; M.master_down_s = lambda self: 9.0"
+    done = run("replay", str(file), before=slower)
     assert done.returncode == 1
     first, recorded, replayed = done.stderr.splitlines()
-    assert first == "relevo: the first decision that is not as in the recording:"
-    assert recorded.endswith("instance  V  MASTER  no advert received for 3.61 s")
+    assert first == "relevo: first decision that differs from the recording:"
+    assert recorded.endswith("instance  V  MASTER  elected after 3.61 s without an advert from another master")
     assert replayed == "  replayed: nothing"
 
 
-def test_files_that_cannot_be_replayed_have_a_sentence_each(tmp_path: Path) -> None:
+def test_each_unreplayable_file_gets_an_error_message(tmp_path: Path) -> None:
     large, pipe, damaged = tmp_path / "large", tmp_path / "pipe", tmp_path / "damaged"
     with large.open("wb") as file:
         file.truncate(1 << 30)
     os.mkfifo(pipe)
     damaged.write_bytes(recording()[:-100])
-    said = {
-        large: f"it is larger than any recording, which has at most {MAX_SIZE >> 20} MB",
-        pipe: "it is not a file",
-        tmp_path: "it cannot be read: Is a directory",
-        tmp_path / "none": "it cannot be read: No such file or directory",
-        damaged: "its end is missing\n  hint: copy it once more",
+    reasons = {
+        large: f"the file exceeds the maximum size of a recording ({MAX_SIZE >> 20} MB)",
+        pipe: "not a regular file",
+        tmp_path: "cannot read the file: Is a directory",
+        tmp_path / "none": "cannot read the file: No such file or directory",
+        damaged: "the file is truncated\n  hint: copy the file again",
     }
-    for file, reason in said.items():
+    for file, reason in reasons.items():
         done = run("replay", str(file))
         assert (done.returncode, done.stderr) == (4, f"relevo: {file}: {reason}\n")
 
 
-def test_names_in_a_recording_do_not_steer_the_terminal(tmp_path: Path) -> None:
+def test_control_characters_in_a_recording_are_escaped(tmp_path: Path) -> None:
     file = tmp_path / "lb1.recording"
     file.write_bytes(recording(replace(INSTANCE, name="V\x1b[2J")))
     done = run("replay", str(file))
@@ -115,15 +115,15 @@ def test_names_in_a_recording_do_not_steer_the_terminal(tmp_path: Path) -> None:
     assert r"V\x1b[2J" in done.stdout
 
 
-def test_a_replay_that_would_never_end_ends(tmp_path: Path) -> None:
-    """So late, a second more is no other time, and a timer that is set anew is due at once."""
+def test_endless_replay_hits_the_time_limit(tmp_path: Path) -> None:
+    """At this time value, adding a second does not change the float, so a restarted timer expires immediately."""
     *lines, _ = recording().splitlines(keepends=True)
     content = b"".join([*lines, b'{"note":"called","at":1e300}\n'])
     end = {"note": "end", "notes": len(lines) + 1, "sha256": hashlib.sha256(content).hexdigest()}
     file = tmp_path / "lb1.recording"
     file.write_bytes(content + json.dumps(end).encode())
     done = run("replay", str(file), before="replay.MAX_S = 1")
-    assert (done.returncode, done.stderr) == (4, f"relevo: {file}: its replay takes more than 1 s\n")
+    assert (done.returncode, done.stderr) == (4, f"relevo: {file}: the replay exceeded the time limit of 1 s\n")
 
 
 @pytest.fixture
@@ -132,13 +132,13 @@ def daemon(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("daemon")
-def test_a_recording_is_its_owners_and_replaces_nothing_by_itself(tmp_path: Path) -> None:
+def test_recording_is_private_and_overwrites_only_with_force(tmp_path: Path) -> None:
     file = tmp_path / "lb1.recording"
     assert CliRunner().invoke(module.record, [str(file)]).exit_code == 0
     assert (file.read_text(), stat.S_IMODE(file.stat().st_mode)) == ("content\n", 0o600)
     file.write_text("mine")
     refused = CliRunner().invoke(module.record, [str(file)])
-    assert str(refused.exception) == f"{file} exists"
+    assert str(refused.exception) == f"{file} already exists"
     assert file.read_text() == "mine"
     assert CliRunner().invoke(module.record, ["--force", str(file)]).exit_code == 0
     assert file.read_text() == "content\n"
@@ -146,7 +146,7 @@ def test_a_recording_is_its_owners_and_replaces_nothing_by_itself(tmp_path: Path
 
 
 @pytest.mark.usefixtures("daemon")
-def test_force_replaces_neither_a_link_nor_a_pipe(tmp_path: Path) -> None:
+def test_force_overwrites_neither_a_symlink_nor_a_fifo(tmp_path: Path) -> None:
     """/dev/stdout is a link, and root could remove it."""
     link, pipe = tmp_path / "link", tmp_path / "pipe"
     os.mkfifo(pipe)
@@ -156,14 +156,14 @@ def test_force_replaces_neither_a_link_nor_a_pipe(tmp_path: Path) -> None:
     assert (link.is_symlink(), pipe.is_fifo()) == (True, True)
 
 
-def test_a_lower_limit_of_memory_stays(tmp_path: Path) -> None:
+def test_lower_memory_limit_is_kept(tmp_path: Path) -> None:
     file = tmp_path / "lb1.recording"
     file.write_bytes(recording())
     done = run("replay", str(file), before="import resource; resource.setrlimit(resource.RLIMIT_AS, (1 << 30, 1 << 30))")
     assert done.returncode == 0, done.stderr
 
 
-def test_whoever_reads_the_output_in_a_pager_has_no_limit_of_time(tmp_path: Path) -> None:
+def test_time_limit_is_cancelled_before_the_output(tmp_path: Path) -> None:
     file = tmp_path / "lb1.recording"
     file.write_bytes(recording())
     done = run("replay", str(file), before="import signal; replay._show = lambda *_: print(signal.alarm(0))")

@@ -1,4 +1,4 @@
-"""What a recorded node decided, as events."""
+"""Conversion of recorded decisions to events."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ SERVICE, SERVER = ServiceEntry(key=KEY, scheduler="rr"), ServerEntry(endpoint=En
         (Ended("KeyError"), "worker | balancer | ended | KeyError"),
     ],
 )
-def test_a_decision_as_an_event(what: Any, event: str) -> None:
+def test_decision_is_converted_to_an_event(what: Any, event: str) -> None:
     first, second = events_of([Moment("balancer", 7.0, what)] * 2)
     assert " | ".join(filter(None, (first.kind, first.name, first.server, first.state, first.reason))) == event
     assert (first.number, second.number, first.at, bool(first.why)) == (1, 2, 7.0, "why" in event)

@@ -1,4 +1,4 @@
-"""The display of ``relevo top``: what keys and snapshots make of it."""
+"""The display of ``relevo top`` in response to keys and snapshots."""
 
 from __future__ import annotations
 
@@ -40,20 +40,20 @@ def press(screen: Screen, *keys: str) -> Screen:
 
 @pytest.mark.parametrize("width", [0, 1, 20, 80, 300])
 @pytest.mark.parametrize("height", [1, 2, 5, 24, 100])
-def test_every_size_of_terminal_gets_as_many_lines_as_it_has(width, height):
+def test_output_fills_every_terminal_size_exactly(width, height):
     for screen in (Screen(), opened(), press(opened(), "enter"), press(opened(), "?"), press(opened(), "/", "x")):
         lines = text(screen, width, height)
         assert len(lines) == height
         assert max(map(len, lines)) <= width
 
 
-def test_nothing_that_a_server_says_reaches_the_terminal_as_it_is():
+def test_control_characters_from_servers_are_escaped():
     shown = "\n".join(text(opened()))
     assert "\x1b" not in shown
     assert EVIL.partition("\x1b")[0] in shown
 
 
-def test_the_cursor_stays_on_its_server_when_others_go_or_the_order_changes():
+def test_cursor_stays_on_its_server_after_sorting_or_removal_of_others():
     screen = press(opened(), "down", "down")
     at = cursor(screen)
     assert at == "10.0.0.2:80"
@@ -74,31 +74,32 @@ def test_a_long_list_scrolls_with_the_cursor():
     assert cursor(press(screen, "home")) == "10.0.0.0:80"
 
 
-def test_a_search_shows_what_has_the_text_until_escape():
+def test_filter_shows_matching_rows_until_escape():
     screen = press(opened(1000), "/", *"DOWN", "enter")
     assert len(screen.table.visible()) == 1
-    assert "only with 'DOWN'" in text(screen)[-1]
+    assert "filter: 'DOWN'" in text(screen)[-1]
     assert len(press(screen, "escape").table.visible()) == 1000
 
 
-def test_enter_says_why_the_server_is_as_it_is():
+def test_enter_explains_the_server_state():
     shown = "\n".join(text(press(opened(), "enter")))
-    assert "It is not in the data plane, and gets no connections." in shown
-    assert "TCP_CHECK x fails, 3 times in a row" in shown
+    assert "It is not in the data plane and receives no connections." in shown
+    assert "TCP_CHECK x failed" in shown
+    assert "Consecutive failures: 3." in shown
 
 
-def test_a_daemon_that_does_not_answer_leaves_what_it_said_last():
+def test_last_snapshot_stays_visible_while_the_daemon_is_unresponsive():
     screen = opened()
     screen.lose("the daemon died", NOW - 5)
     screen.lose("the daemon died", NOW)
     shown = "\n".join(text(screen))
-    assert "no answer for 5.0 s, what follows is old: the daemon died" in shown
+    assert "no response for 5.0 s, the data below is stale: the daemon died" in shown
     assert "10.0.0.1:80" in shown
     screen.show(snapshot())
-    assert "no answer" not in "\n".join(text(screen))
+    assert "no response" not in "\n".join(text(screen))
 
 
-def test_rates_are_those_between_two_looks():
+def test_rates_are_computed_between_two_snapshots():
     screen, later = opened(2), snapshot(2)
     service = later.balancer.services[0]
     servers = tuple(msgspec.structs.replace(real, connections=100, bytes_in=5_000_000) for real in service.servers)
@@ -109,7 +110,7 @@ def test_rates_are_those_between_two_looks():
     assert "2.5M" in "\n".join(text(screen))
 
 
-def test_rates_of_a_server_are_those_of_its_virtual_server():
+def test_rates_are_per_virtual_server():
     def counted(at, *connections):
         shown = snapshot(1)
         (service,) = shown.balancer.services
@@ -126,18 +127,18 @@ def test_rates_of_a_server_are_those_of_its_virtual_server():
     assert sorted(row.connections_per_s for row in screen.table.rows) == [0, 100]
 
 
-def test_a_narrow_terminal_shows_what_is_wrong_and_why():
+def test_narrow_terminal_shows_problems_and_reasons():
     screen = Screen()
     screen.show(node(service(server(1), server(2, **DOWN))))
     lines = ["".join(text for text, _ in line) for line in screen.lines(80, 24, NOW)]
-    assert any(line.startswith("WARNING TCP 192.0.2.80:80 lacks servers") for line in lines)
+    assert any(line.startswith("WARNING TCP 192.0.2.80:80 is degraded") for line in lines)
     (row,) = [line for line in lines if "10.0.0.2:80 " in line and "DOWN" in line]
     assert lines[lines.index(row) + 1] == "  TCP_CHECK: connection refused"
 
 
 @pytest.mark.parametrize("address", ["192.168.100.200", "2001:db8::80"])
 @pytest.mark.parametrize("width", [79, 99, 115])
-def test_connections_and_rates_are_there_from_80_columns_on(address, width):
+def test_connection_and_rate_columns_fit_in_80_columns(address, width):
     screen = Screen()
     screen.show(node(service(server(1), address=address)))
     (titles,) = [line for line in text(screen, width, 24) if line.startswith("virtual server")]
@@ -150,7 +151,7 @@ def test_the_help_fits_a_small_terminal_that_is_full_of_problems():
     assert set(HELP) <= set(text(press(screen, "?"), 79, 16))
 
 
-def test_the_cursor_is_in_sight_among_rows_of_two_lines():
+def test_cursor_stays_visible_among_two_line_rows():
     screen = Screen()
     screen.show(node(service(*(server(number, **DOWN) for number in range(1, 60)))))
     for _ in range(60):
@@ -163,50 +164,50 @@ def with_servers(*servers) -> Screen:
     return screen
 
 
-def test_a_drain_asks_first_and_says_what_remains():
+def test_drain_prompts_with_the_remaining_capacity():
     screen = press(with_servers(server(1, active=7), server(2)), "d")
     shown = "\n".join(text(screen, 79, 24))
-    assert "Give 10.0.0.1:80 of TCP 192.0.2.80:80 no new connections?\nOpen connections there: 7.\n1 servers remain" in shown
+    assert "Drain 10.0.0.1:80 of TCP 192.0.2.80:80 (no new connections)?\nActive connections: 7.\nRemaining servers: 1" in shown
     assert screen.orders == []
     assert press(screen, "y").orders == [schema.Server(service().name, "10.0.0.1:80", ServerMode.DRAIN)]
 
 
 @pytest.mark.parametrize("key", ["n", "enter", "d", "escape", "q"])
-def test_any_other_key_changes_nothing(key):
+def test_any_other_key_cancels_the_prompt(key):
     screen = press(with_servers(server(1), server(2)), "d", key, "y")
     assert (screen.orders, screen.is_closed) == ([], False)
 
 
-def test_whoever_would_now_drain_the_last_server_is_asked_again():
+def test_prompt_repeats_if_the_server_has_become_the_last_one():
     screen = press(with_servers(server(1), server(2)), "d")
     screen.show(node(service(server(1), server(2, **DOWN))))
     assert press(screen, "y").orders == []
-    assert "That is less than the quorum: TCP 192.0.2.80:80 goes down." in text(screen)
+    assert "That is below the quorum, so TCP 192.0.2.80:80 will go down." in text(screen)
     assert [order.server for order in press(screen, "y").orders] == ["10.0.0.1:80"]
 
 
-def test_no_order_is_given_for_a_server_that_is_gone_or_from_old_knowledge():
+def test_no_override_is_sent_for_a_removed_server_or_stale_data():
     gone, old = (press(with_servers(server(1), server(2)), "d") for _ in range(2))
     gone.show(node(service(server(2))))
     old.lose("the daemon died", NOW)
     assert press(gone, "y").orders == press(old, "y").orders == []
-    assert "the daemon does not answer" in text(old)[-1]
+    assert "the daemon is not responding" in text(old)[-1]
 
 
-def test_a_drain_is_undone():
+def test_undo_clears_a_drain():
     assert "nothing to undo" in text(press(with_servers(server(1)), "u"))[-1]
     screen = press(with_servers(server(1, order="drain", weight=0)), "u", "y")
     assert [order.mode for order in screen.orders] == [ServerMode.READY]
 
 
-def test_who_drained_a_server_and_why_stands_beside_it():
+def test_drain_user_and_reason_are_shown():
     screen = Screen()
     drained = server(1, order="drain", ordered_by="anna", ordered_at=NOW - 720, order_reason="disk swap", weight=0)
     screen.show(node(service(drained, server(2))))
     assert any(line.rstrip().endswith("drained by anna, 12 min 0 s ago: disk swap") for line in text(screen))
 
 
-def test_characters_of_two_cells_leave_the_terminal_no_more_than_others():
+def test_double_width_characters_do_not_overflow_the_terminal():
     screen = Screen()
     drained = server(1, order="drain", ordered_by="anna", ordered_at=NOW, order_reason="磁盘更换" * 50)
     screen.show(node(service(drained, server(2))))

@@ -1,4 +1,4 @@
-"""The tabulator in real shells: what is typed, and the words that the command then gets."""
+"""Tab completion in real shells: the typed text and the resulting arguments."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ completion._service_names = completion._all_names = lambda _: names
 completion._server_names = lambda _, service: servers if service in names else ()
 commands.relevo(prog_name="relevo")
 """
-"""The command with the names of a daemon that is not there; called, it prints its words."""
+"""A relevo command with fake daemon names. When run, it prints its arguments."""
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""``relevo simulate``: what it reports, and which files it refuses."""
+"""``relevo simulate``: its report, and the files that it rejects."""
 
 import json
 import re
@@ -22,19 +22,19 @@ def simulate(tmp_path):
     return run
 
 
-def test_the_seed_of_the_longest_time_repeats_it(simulate):
+def test_reported_seed_reproduces_the_longest_outage(simulate):
     ran = simulate([FIRST, SECOND], "--hours", 100)
     assert (ran.status, ran.err) == (0, "")
     assert ran.out.startswith("lb1.conf, lb2.conf: 100 hours with ")
     assert re.search(r"9\d\.\d\d% of the time was\sskipped", ran.out)
-    assert "The simulation does not know\n  - your scripts" in ran.out
-    longest, seed = re.search(r"(Longest without a master .* --seed (\d+)\)\n(?:  .*\n)+)", ran.out).groups()
+    assert "The simulation does not model\n  - your scripts" in ran.out
+    longest, seed = re.search(r"(Longest period without a master .* --seed (\d+)\)\n(?:  .*\n)+)", ran.out).groups()
     again = simulate([FIRST, SECOND], "--seed", seed).out
-    assert again.startswith(f"The history of seed {seed}:\n")
+    assert again.startswith(f"Timeline of seed {seed}:\n")
     assert longest in again
 
 
-def test_json_has_the_figures_of_one_file_for_all_nodes(simulate):
+def test_json_report_for_one_shared_file(simulate):
     text = NODE.replace("priority {}", "@a priority 150\n@b priority 100").format("version 3\nadvert_int 0.5")
     survey = json.loads(simulate([text], "-i", "a", "-i", "b", "--hours", 200, "-j").out)
     assert (survey["nodes"], survey["histories"], survey["violations"]) == (["a", "b"], 20, 0)
@@ -53,34 +53,36 @@ def test_json_has_the_figures_of_one_file_for_all_nodes(simulate):
         ("garp_lower_prio_repeat 0",) * 2,
     ],
 )
-def test_what_only_the_nodes_have_is_made_up(simulate, lines):
+def test_host_specific_resources_are_simulated(simulate, lines):
     bfd = "bfd_instance B {\nneighbor_ip 192.0.2.9\n}\n"
     texts = [bfd + NODE.format(priority, line) for priority, line in zip((150, 100), lines, strict=True)]
     survey = json.loads(simulate(texts, "--hours", 30, "-j").out)
     assert (survey["histories"], survey["violations"]) == (3, 0)
 
 
-def test_files_that_do_not_agree_fail_without_any_trouble(simulate):
+def test_inconsistent_files_fail_without_any_fault(simulate):
     ran = simulate([FIRST, SECOND.replace("51", "52")])
     assert ran.status == 1
-    assert ran.out.startswith("These files do not work together even while nothing fails: lb1.conf and lb2.conf are both master")
+    assert ran.out.startswith(
+        "These configurations are incompatible even without any fault: lb1.conf and lb2.conf are both master"
+    )
 
 
-def test_it_ends_in_time_and_says_so(simulate):
-    assert re.search(r"Ended early, after \d+ of 1000 histories", simulate([FIRST, SECOND], "--timeout", 1).out)
+def test_timeout_stops_the_run_and_is_reported(simulate):
+    assert re.search(r"Stopped after \d+ of 1000 scenarios", simulate([FIRST, SECOND], "--timeout", 1).out)
 
 
 @pytest.mark.parametrize(
     ("texts", "message"),
     [
-        ([FIRST], "one node is no cluster"),
+        ([FIRST], "a cluster needs at least two nodes"),
         ([FIRST, "global_defs {\nrouter_id b\n}\n"], "lb2.conf has no vrrp_instance"),
-        ([FIRST, SECOND.replace(".80", ".81")], "lb1.conf shares no virtual address with another file"),
+        ([FIRST, SECOND.replace(".80", ".81")], "lb1.conf shares no VIP with any other file"),
         ([FIRST, SECOND.replace("priority 100", "priority")], "lb2.conf:4"),
         ([FIRST, SECOND.replace("interface eth0", "")], "interface"),
     ],
 )
-def test_files_that_are_no_cluster_are_refused(simulate, texts, message):
+def test_files_that_do_not_form_a_cluster_are_rejected(simulate, texts, message):
     ran = simulate(texts)
     assert (ran.status, ran.out) == (4, "")
     assert message in ran.err

@@ -1,4 +1,4 @@
-"""``relevo status``: the line of a server."""
+"""The output of ``relevo status``."""
 
 from __future__ import annotations
 
@@ -25,30 +25,30 @@ from relevo.observe.snapshot import (
 from tests.unit.observe.test_health import NOW, OFFENDER, instance, node, server, service
 
 
-def test_who_drained_a_server_and_why_is_in_its_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_server_line_shows_the_drain_user_and_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     drained = server(1, order="drain", ordered_by="anna", ordered_at=NOW - 5, order_reason="disk swap", weight=0)
     monkeypatch.setattr(status, "ask_daemon", lambda *_: node(service(drained, server(2))))
     shown = CliRunner().invoke(command, ["10.0.0.1"]).stdout
-    assert shown.endswith("  drained by anna, 5.0 s ago: disk swap; the file says weight 1; none\n")
+    assert shown.endswith("  drained by anna, 5.0 s ago: disk swap; configured weight 1; none\n")
 
 
-def test_a_shield_says_whether_it_is_up_and_for_how_many(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_syn_challenge_state_and_counters_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:
     up = ShieldState(up=True, above=5, since_at=NOW - 5, strangers_per_s=9, asked=40, proven=3)
     monkeypatch.setattr(status, "ask_daemon", lambda *_: node(service(server(1), shield=up)))
     done = CliRunner().invoke(command, ["192.0.2.80:80"])
-    assert "  shield UP for 5.0 s: 9 SYNs/s of unknown clients; 40 asked for a proof, 3 proven\n" in done.stdout
-    assert (done.exit_code, "is under attack" in done.stdout) == (3, True)
+    assert "  SYN challenge ACTIVE for 5.0 s: 9 SYNs/s from unverified clients; 40 challenged, 3 verified\n" in done.stdout
+    assert (done.exit_code, "is under a SYN flood" in done.stdout) == (3, True)
 
 
 def test_sources_above_their_limits_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
     limits = ShieldState(up=False, above=None, refused=12, refused_at=NOW - 5, offenders=(OFFENDER,))
     monkeypatch.setattr(status, "ask_daemon", lambda *_: node(service(server(1), shield=limits)))
     shown = CliRunner().invoke(command, ["192.0.2.80:80"]).stdout
-    assert "  limits of sources: 12 connections refused, the last one 5.0 s ago: 198.51.100.7 9\n" in shown
+    assert "  per-source limits: 12 connections refused, the last one 5.0 s ago: 198.51.100.7 9\n" in shown
 
 
 @pytest.mark.parametrize("height", range(10, 20))
-def test_the_verdict_does_not_leave_the_terminal(
+def test_health_lines_do_not_scroll_out_of_the_terminal(
     height: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(status, "ask_daemon", lambda *_: node(service(server(1))))
@@ -57,8 +57,8 @@ def test_the_verdict_does_not_leave_the_terminal(
     with pytest.raises(SystemExit):
         status.status([], standalone_mode=False)
     printed = capsys.readouterr().out
-    assert printed.count("\n") < height  # the prompt has a line too
-    assert (height >= 14) == ("10.0.0.1:80" in printed)  # all of it, where there is room
+    assert printed.count("\n") < height  # the shell prompt needs a line too
+    assert (height >= 14) == ("10.0.0.1:80" in printed)  # the full output, if it fits
 
 
 def tracked(**changes: Any) -> dict[str, Any]:
@@ -81,25 +81,25 @@ def with_plane(**changes: Any) -> Snapshot:
 @pytest.mark.parametrize(
     ("snapshot", "text"),
     [
-        (node(reload_error="line 3"), "last reload refused: line 3"),
+        (node(reload_error="line 3"), "last reload rejected: line 3"),
         (node(workers=(WorkerSnapshot(role="web", pid=7, restarts=2, since_at=NOW - 5),)), "restarted 2 times, last 5.0 s ago"),
         (
             node(workers=(WorkerSnapshot(role="web", pid=7, restarts=0, since_at=NOW, answered=False),)),
-            "web worker 7 does not answer",
+            "web worker (pid 7) is not responding",
         ),
-        (node(mail=MailSnapshot(waiting=2)), "2 mails waiting"),
-        (node(webhook=MailSnapshot(last_error="refused")), "0 alerts waiting for the webhook: refused"),
+        (node(mail=MailSnapshot(waiting=2)), "2 emails queued"),
+        (node(webhook=MailSnapshot(last_error="refused")), "0 webhook alerts queued: refused"),
         (with_instance(state="BACKUP", master_address=""), "; no master known yet"),
         (with_instance(state="BACKUP", master_address="192.0.2.2", master_priority=200), "; master is 192.0.2.2 (priority 200)"),
-        (with_instance(state="BACKUP", waiting="data_plane"), "does not take over yet: its data plane is not ready"),
+        (with_instance(state="BACKUP", waiting="data_plane"), "not preempting: the data plane is not ready"),
         (with_instance(refused={"ttl": 3}), "adverts dropped: 3 ttl"),
         (
             with_instance(priority=140, **tracked(weight=-10, value=0, contribution=-10)),
             "140 = 150 -10 well\n  track_script well weight -10: down",
         ),
         (with_instance(**tracked(reverse=True, value=1, fault=True)), "track_script well reverse: up: FAULT"),
-        (with_instance(**tracked(kind="file", value=0)), "track_file well: number 0"),
-        (with_instance(**tracked()), "track_script well: unknown, not counted"),
+        (with_instance(**tracked(kind="file", value=0)), "track_file well: value 0"),
+        (with_instance(**tracked()), "track_script well: unknown, ignored"),
         (
             with_route(announced=True, neighbours=("a",)),
             "1 of 2 neighbours connected\n  192.0.2.80/32: ANNOUNCED for 5.0 s: to a",
@@ -107,16 +107,19 @@ def with_plane(**changes: Any) -> Snapshot:
         (with_route(announced=False, detail="no quorum"), "WITHHELD for 5.0 s: no quorum"),
         (
             node(sources=(SourceSnapshot(service="web", source="dns", servers=2, changed_at=NOW - 5, problem="slow"),)),
-            "from dns, for 5.0 s; slow",
+            "from dns, unchanged for 5.0 s; slow",
         ),
-        (with_plane(check_lateness_s=0.2), "checks begin late, up to 0.2 s"),
+        (with_plane(check_lateness_s=0.2), "health checks start up to 0.2 s late"),
         (with_plane(allowed=3), "access: 0 prefixes denied, 3 always allowed"),
-        (with_plane(packets={"pass_other": 9, "drop_new": 4}), ")\n  drop new 4\n\n"),
+        (with_plane(packets={"pass_other": 9, "drop_new": 4}), ")\n  drop_new: 4 packets\n\n"),
         (node(service(server(1), group="web", persistence_timeout_s=50)), "[web] wrr persistent 50 s: UP"),
         (node(service(server(1), up=False, uses_sorry_server=True)), "wrr: SORRY SERVER for"),
-        (node(service(server(1), waits=True)), "\n  takes no connections yet"),
+        (node(service(server(1), waits=True)), "\n  not accepting connections yet"),
         (node(service(server(1), listening="in use")), "not listening: in use"),
-        (node(service(server(1, kept=True, grows=True))), "slow start; fails, but too many others do; none"),
+        (
+            node(service(server(1, kept=True, grows=True))),
+            "slow start; failing, but kept in service because too many servers are failing; none",
+        ),
         (
             node(service(server(1, checks=(CheckSnapshot(kind="TCP_CHECK", target="", up=True, state=""),)))),
             "TCP_CHECK not run yet",
@@ -124,7 +127,7 @@ def with_plane(**changes: Any) -> Snapshot:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_what_is_worth_knowing_is_shown_and_only_then(monkeypatch: pytest.MonkeyPatch, snapshot: Snapshot, text: str) -> None:
+def test_optional_detail_is_shown_only_when_it_applies(monkeypatch: pytest.MonkeyPatch, snapshot: Snapshot, text: str) -> None:
     def shown(of: Snapshot) -> str:
         monkeypatch.setattr(status, "ask_daemon", lambda *_: of)
         return CliRunner().invoke(command, [], catch_exceptions=False).stdout
@@ -134,7 +137,7 @@ def test_what_is_worth_knowing_is_shown_and_only_then(monkeypatch: pytest.Monkey
     assert (text in usual, len(usual.splitlines())) == (False, 13), usual
 
 
-def test_a_range_of_ports_is_one_service_but_for_a_port_that_differs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_port_range_is_merged_except_for_a_differing_port(monkeypatch: pytest.MonkeyPatch) -> None:
     ports = [
         service(server(1, port=port, active=2), name="[g]:0", group="g", port=port, listening="taken" * (port == 8005))
         for port in range(8000, 8007)

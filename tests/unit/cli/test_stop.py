@@ -1,4 +1,4 @@
-"""``relevo stop`` comes back when the daemon has ended. The daemon here does what every release does: it answers at once."""
+"""``relevo stop`` returns when the daemon has exited. Like every release, the fake daemon replies before it exits."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ sys.stdin.read()
 
 @pytest.fixture
 def daemon(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """It ends when it was asked to, and its input is closed."""
+    """Start a fake daemon that exits after a stop request, once its standard input is closed."""
     with subprocess.Popen([sys.executable, "-c", DAEMON, tmp_path], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         process.stdout.readline()
@@ -43,15 +43,15 @@ def daemon(tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-@pytest.mark.parametrize("seen", [True, False], ids=["by its process", "by the lock of its folder"])
-def test_it_says_that_it_waits_and_comes_back_after_the_end(
+@pytest.mark.parametrize("seen", [True, False], ids=["by pid", "by run directory lock"])
+def test_stop_prints_a_waiting_message_and_returns_after_the_exit(
     seen: bool, daemon: subprocess.Popen[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    said = []
+    printed = []
 
     def let_it_end(text: str, err: bool) -> None:
         assert daemon.stdin is not None
-        said.append(text)
+        printed.append(text)
         daemon.stdin.close()
 
     monkeypatch.setattr(stop, "QUIET_S", 0.05)
@@ -59,18 +59,18 @@ def test_it_says_that_it_waits_and_comes_back_after_the_end(
     if not seen:
         monkeypatch.setattr(RunningDaemon, "at", lambda folder: RunningDaemon(folder, 0))
     assert CliRunner().invoke(stop.stop, ["--run-dir", str(tmp_path)]).exit_code == 0
-    assert said == [f"waiting for the daemon (process {daemon.pid}) to end" if seen else "waiting for the daemon to end"]
+    assert printed == [f"waiting for the daemon (pid {daemon.pid}) to exit" if seen else "waiting for the daemon to exit"]
     assert not seen or daemon.poll() == 0
 
 
-def test_a_daemon_that_does_not_end_is_an_error(daemon: subprocess.Popen[bytes], tmp_path: Path) -> None:
+def test_daemon_that_does_not_exit_in_time_is_an_error(daemon: subprocess.Popen[bytes], tmp_path: Path) -> None:
     error = CliRunner().invoke(stop.stop, ["--run-dir", str(tmp_path), "--timeout", "1"]).exception
     assert isinstance(error, ControlError)
-    assert str(error) == f"the daemon (process {daemon.pid}) has not ended within 1 s"
+    assert str(error) == f"the daemon (pid {daemon.pid}) did not exit within 1 s"
 
 
 @pytest.mark.usefixtures("daemon")
-def test_a_daemon_that_does_not_answer_keeps_its_data_plane(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_daemon_keeps_its_data_plane(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def silence(*_: object) -> None:
         raise NoAnswer("no answer in time")
 
@@ -79,7 +79,7 @@ def test_a_daemon_that_does_not_answer_keeps_its_data_plane(tmp_path: Path, monk
     assert isinstance(CliRunner().invoke(stop.stop, ["--run-dir", str(tmp_path)]).exception, NoAnswer)
 
 
-def test_a_script_of_the_daemon_knows_that_it_is_one(daemon: subprocess.Popen[bytes], tmp_path: Path) -> None:
+def test_child_of_the_daemon_is_detected(daemon: subprocess.Popen[bytes], tmp_path: Path) -> None:
     assert RunningDaemon(tmp_path, os.getppid()).has_started_us()
     assert not RunningDaemon(tmp_path, daemon.pid).has_started_us()
     assert not RunningDaemon(tmp_path, 0).has_started_us()

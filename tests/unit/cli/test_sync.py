@@ -1,4 +1,4 @@
-"""``relevo sync status``: a fact a line, and no line for what a plane does not know."""
+"""``relevo sync status``: one line per value, and none for values that the data plane does not provide."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def status(monkeypatch: pytest.MonkeyPatch, state: SyncState | None, *options: s
         ),
     ],
 )
-def test_the_first_line(monkeypatch: pytest.MonkeyPatch, state: SyncState, title: str) -> None:
+def test_first_line_shows_roles_interface_and_destination(monkeypatch: pytest.MonkeyPatch, state: SyncState, title: str) -> None:
     assert status(monkeypatch, state).stdout == f"{title}\n"
 
 
@@ -42,13 +42,13 @@ def peer(here: int, there: int) -> tuple[SyncPeer]:
 @pytest.mark.parametrize(
     ("facts", "line"),
     [
-        ({"local": 0, "received": 4}, "connections: 0 of this node, 4 from another"),
+        ({"local": 0, "received": 4}, "connections: 0 local, 4 from peers"),
         (
             {"local": 3, "received": 0, "waiting": 2},
-            "connections: 3 of this node, 0 from another, 2 wait for their server to be configured",
+            "connections: 3 local, 0 from peers, 2 waiting for their real server to be configured",
         ),
         ({"entries_sent": 0, "entries_received": 9}, "entries: 0 sent, 9 received"),
-        ({"in_sync": True}, "in sync: every connection of the masters is here"),
+        ({"in_sync": True}, "in sync: all connections of the masters have been received"),
         ({"in_sync": False}, "not in sync"),
         ({"directors": peer(0, 0)}, "10.0.0.2: synced; last message 0.5 s ago"),
         (
@@ -60,12 +60,12 @@ def peer(here: int, there: int) -> tuple[SyncPeer]:
         ({"refused": {"short": 2, "forged": 1}}, "dropped: 2 short, 1 forged"),
     ],
 )
-def test_each_fact_has_its_line(monkeypatch: pytest.MonkeyPatch, facts: dict[str, object], line: str) -> None:
+def test_each_value_has_its_own_line(monkeypatch: pytest.MonkeyPatch, facts: dict[str, object], line: str) -> None:
     done = status(monkeypatch, replace(BACKUP, **facts))
     assert (done.exit_code, done.stdout.splitlines()[1:]) == (0, [f"  {line}"])
 
 
-def test_it_fails_where_connections_are_not_synchronised_and_programs_still_get_json(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_or_broken_sync_fails_but_still_prints_json(monkeypatch: pytest.MonkeyPatch) -> None:
     none, broken = status(monkeypatch, None, "-j"), status(monkeypatch, replace(BACKUP, problem="eth0 is down"), "-j")
-    assert (none.stdout, "the proxy plane" in str(none.exception)) == ("null\n", True)
+    assert (none.stdout, "the proxy data plane" in str(none.exception)) == ("null\n", True)
     assert (json.loads(broken.stdout)["sync_id"], str(broken.exception)) == (51, "eth0 is down")

@@ -1,4 +1,4 @@
-"""``relevo top`` in a terminal: it draws what the daemon says, and a key gives an order. ``test_screen`` has what it shows."""
+"""``relevo top`` in a real terminal: it draws the daemon's state and sends overrides. ``test_screen`` covers the layout."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from relevo.model import ServerMode
 from tests.unit.in_process_daemon import FIRST, SECOND, Running, begin, status_of, until
 
 
-def test_it_needs_a_terminal(running: Running) -> None:
+def test_top_requires_a_terminal(running: Running) -> None:
     assert running.relevo("top").status == 2
 
 
 @pytest.mark.parametrize("name", ["nonesuch", "dumb"])
-def test_a_terminal_that_cannot_show_it_gets_a_sentence(name: str, running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsupported_terminal_gets_an_error_message(name: str, running: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     keyboard, terminal = os.openpty()
     monkeypatch.setenv("TERM", name)
     try:
@@ -61,7 +61,7 @@ def test_the_server_under_the_cursor_is_drained(name: str, running: Running, mon
     assert status == 0
 
 
-def test_an_order_that_the_disk_refuses_is_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsaved_override_is_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(top, "ask", lambda *_: schema.ServersSet(not_kept="orders.json: No space left on device"))
     news: top.News = queue.SimpleQueue()
     top._send(Path(), schema.Server("all", FIRST, ServerMode.READY), news)

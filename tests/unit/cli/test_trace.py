@@ -1,4 +1,4 @@
-"""What ``relevo trace`` says for each way that a connection is decided."""
+"""The output of ``relevo trace`` for each kind of decision."""
 
 from __future__ import annotations
 
@@ -34,16 +34,16 @@ SERVICE = ServiceState(
         (
             Trace(by=Traced.CONNECTION, server=SERVER, expires_s=900),
             "10.0.0.1:80",
-            "this connection exists; it is kept for 900 s without",
+            "existing connection; it expires after 900 s without",
         ),
-        (Trace(by=Traced.TEMPLATE, server=SERVER, expires_s=43.2), "10.0.0.1:80", "persistence: the client was there before"),
-        (Trace(by=Traced.SCHEDULER, server=SERVER), "10.0.0.1:80", "the choice of wrr: each in turn, by weight"),
-        (Trace(by=Traced.SCHEDULER, candidates=(SERVER,)), "one of 10.0.0.1:80", "the kernel does not say which it will be"),
-        (Trace(by=Traced.NO_SERVER), "none", "no server takes connections: 10.0.0.1:80 has weight 0; 10.0.0.2:80 has as many"),
-        (Trace(by=Traced.ELSEWHERE), "none", "another node has the address"),
+        (Trace(by=Traced.TEMPLATE, server=SERVER, expires_s=43.2), "10.0.0.1:80", "persistence: the client stays on this server"),
+        (Trace(by=Traced.SCHEDULER, server=SERVER), "10.0.0.1:80", "selected by wrr (weighted round robin)"),
+        (Trace(by=Traced.SCHEDULER, candidates=(SERVER,)), "one of 10.0.0.1:80", "IPVS does not expose which server is next"),
+        (Trace(by=Traced.NO_SERVER), "none", "no server is available: 10.0.0.1:80 has weight 0; 10.0.0.2:80 has reached"),
+        (Trace(by=Traced.ELSEWHERE), "none", "the VIP is on another node"),
     ],
 )
-def test_the_server_and_the_reason(traced: Trace, server: str, why: str) -> None:
+def test_trace_shows_the_server_and_the_reason(traced: Trace, server: str, why: str) -> None:
     shown = lines(FLOW, TraceReport(traced, SERVICE), snapshot())
     assert shown[0] == "TCP 198.51.100.1:4000 to 192.0.2.80:80"
     assert shown[1].endswith("TCP 192.0.2.80:80, wrr, persistent 50 s")
@@ -51,10 +51,10 @@ def test_the_server_and_the_reason(traced: Trace, server: str, why: str) -> None
     assert why in shown[3]
 
 
-def test_a_service_without_servers_and_no_service_at_all() -> None:
+def test_empty_service_and_unknown_service_are_explained() -> None:
     empty = ServiceState(service=ServiceEntry(key=KEY))
     assert lines(FLOW, TraceReport(Trace(by=Traced.NO_SERVER), empty), snapshot())[-1].endswith(
-        "the virtual server has no server"
+        "the virtual server has no real server in service"
     )
     assert "no virtual server has this" in lines(FLOW, TraceReport(Trace(by=Traced.NO_SERVICE)), snapshot())[-1]
 
@@ -62,46 +62,46 @@ def test_a_service_without_servers_and_no_service_at_all() -> None:
 @pytest.mark.parametrize(
     ("argv", "message"),
     [
-        (["10.0.0.1"], "add the ADDRESS:PORT"),
-        (["10.0.0.1", "[fd00::1]:80"], "of the same IP version"),
+        (["10.0.0.1"], "missing ADDRESS:PORT"),
+        (["10.0.0.1", "[fd00::1]:80"], "must have the same IP version"),
         (["10.0.0.0/8", "10.0.0.1:80"], "does not appear to be an IPv4 or IPv6 address"),
-        (["", "10.0.0.1:80"], "it is empty"),
-        (["10.0.0.1", "10.0.0.1"], "name the port"),
-        (["fe80::1%eth0", "[fd00::1]:80"], "leave the interface"),
-        (["10.0.0.1", "--watch", "--mark", "7"], "have no mark"),
+        (["", "10.0.0.1:80"], "the value is empty"),
+        (["10.0.0.1", "10.0.0.1"], "must include a port"),
+        (["fe80::1%eth0", "[fd00::1]:80"], "must not have an interface suffix"),
+        (["10.0.0.1", "--watch", "--mark", "7"], "do not record marks"),
     ],
 )
-def test_wrong_usage_is_told_before_the_daemon_is_asked(argv: list[str], message: str) -> None:
+def test_usage_error_is_reported_before_contacting_the_daemon(argv: list[str], message: str) -> None:
     done = CliRunner().invoke(trace, argv)
     assert done.exit_code == 2
     assert message in done.output
 
 
-def test_the_sorry_server_the_servers_that_it_stands_in_for_and_the_firewall_are_named() -> None:
+def test_sorry_server_skipped_servers_and_firewall_are_shown() -> None:
     healthy = server(2, in_plane=False, unused=Reason(Why.SORRY_INSTEAD, ("1", "2")))
     virtual = service(server(1, sorry=True), healthy, up=False, uses_sorry_server=True, quorum=2, live_weight=1)
     report = TraceReport(Trace(by=Traced.SCHEDULER, server=SERVER), SERVICE)
     why, unused, but = lines(FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}, "filtered_at": NOW - 2}))[3:]
-    assert why.endswith("this is the sorry server: the servers have weight 1, the quorum is 2")
-    assert "10.0.0.2:80: the quorum is missing" in unused
-    assert (but.split()[0], "(7 in all, the last 2.0 s ago)" in but) == ("but", True)
+    assert why.endswith("sorry server: the real servers' weight is 1, below the quorum of 2")
+    assert "10.0.0.2:80: no quorum" in unused
+    assert (but.split()[0], "(packets dropped: 7, most recently 2.0 s ago)" in but) == ("warning", True)
     *_, old = lines(FLOW, report, node(virtual, balancer={"packets": {"drop_filtered": 7}, "filtered_at": NOW - 300}))
-    assert (old.split()[0], "has dropped no first packet for 5 min" in old, "nft" in old) == ("note", True, False)
+    assert (old.split()[0], "has dropped no new connections for 5 min" in old, "nft" in old) == ("note", True, False)
     assert "firewall" not in "".join(lines(FLOW, report, node(virtual, balancer={"packets": {"pass_filters": 7}})))
 
 
-def test_a_trace_foretells_the_server_and_a_watch_sees_the_connection_come_and_go(
+def test_trace_predicts_the_server_and_watch_shows_connections_open_and_close(
     running: Running, served_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("relevo.cli.trace.EVERY_S", 0.01)
     virtual = f"{VIRTUAL}:{served_port}"
-    foretold = json.loads(running.relevo("trace", "-j", "127.0.0.1", virtual).out)["trace"]["server"]["address"]
+    predicted = json.loads(running.relevo("trace", "-j", "127.0.0.1", virtual).out)["trace"]["server"]["address"]
     assert (
-        foretold in running.relevo("trace", "127.0.0.1", virtual).out,
+        predicted in running.relevo("trace", "127.0.0.1", virtual).out,
         running.relevo("trace", "--udp", "127.0.0.1", virtual).status,
     ) == (True, 1)
     with real_server(SECOND, served_port), connection(VIRTUAL, served_port) as (client, server):
-        assert server == foretold
+        assert server == predicted
         with following("trace", "--watch", "127.0.0.1", virtual, "--run-dir", running.run_dir) as lines:
             until(lines)
             client.close()

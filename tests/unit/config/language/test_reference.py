@@ -33,13 +33,13 @@ def test_blocks_with_identical_entries_are_listed_together():
     out = run("delay_loop").output
     assert out.count("delay_loop N\n") == 4
     assert (
-        "where     in AGENT_CHECK, DNS_CHECK, HTTP_GET, SSL_GET, MISC_CHECK, PING_CHECK, SMTP_CHECK, TCP_CHECK, UDP_CHECK" in out
+        "context   in AGENT_CHECK, DNS_CHECK, HTTP_GET, SSL_GET, MISC_CHECK, PING_CHECK, SMTP_CHECK, TCP_CHECK, UDP_CHECK" in out
     )
     assert "default   the value of virtual_server.delay_loop, else 60" in out
 
 
 def test_keyword_without_effect_shows_the_reason():
-    assert "standing  accepted, no effect here: " in run("enable_dbus").output
+    assert "support   accepted, no effect here: " in run("enable_dbus").output
 
 
 def test_unknown_keyword_gets_a_suggestion():
@@ -66,14 +66,14 @@ def test_crash_is_detected_after_the_master_down_interval(body, crash, stop):
     text = f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id 1\n{body}\nvirtual_ipaddress {{\n10.0.0.1\n}}\n}}\n"
     (found,) = timers(compile_text(text, "f").configuration)
     times = {timer.what: timer.after_s for timer in found.timers}
-    assert times["a crash of the master is noticed"] == pytest.approx(crash)
-    assert times["a master that stops is replaced"] == pytest.approx(stop)
+    assert times["crash detection by VRRP"] == pytest.approx(crash)
+    assert times["takeover after a clean shutdown"] == pytest.approx(stop)
 
 
 def test_timers_use_the_slowest_check_of_a_virtual_server():
     out = run("--timers", str(MASTER)).output
-    assert "a crash of the master is noticed                within    3.41 s = 3 * advert_int 1 + skew time" in out
-    assert "a server that is silent is removed (TCP_CHECK)  within   37.00 s" in out
+    assert "crash detection by VRRP                         within    3.41 s = 3 * advert_int 1 + skew time" in out
+    assert "server removal, no response (TCP_CHECK)         within   37.00 s" in out
 
 
 def test_a_missing_file_is_an_error():
