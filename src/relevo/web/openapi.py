@@ -46,7 +46,7 @@ _EXAMPLE_EVENT: Final = Event(
     number=7, at=1_800_000_009.5, kind=EventKind.INSTANCE, name="VI_1", state="MASTER", reason="no adverts"
 )
 _EVENT_STREAM: Final = {
-    "description": "Server-sent events, each with an `id` and a JSON `Event` as `data`. An idle stream sends a comment every 15 s.",
+    "description": "Server-sent events, each with an `id` and a JSON `Event` as `data`. Idle streams get a comment every 15 s.",
     "content": {
         "text/event-stream": {
             "schema": {"type": "string"},
