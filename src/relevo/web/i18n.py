@@ -2,25 +2,51 @@
 
 ``translate`` handles fixed labels, and ``say`` handles status messages with values. Names, and text that comes from servers or
 the operating system, are not translated.
+
+Translations are gettext catalogues, ``locale/LANGUAGE/LC_MESSAGES/relevo.po``. Python's ``gettext`` reads only compiled files, so
+this module parses the source format, and no build step is needed.
 """
 
 from __future__ import annotations
 
+import json
+import re
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from relevo.model.reason import Reason
 from relevo.observe.explain import Sentence
-from relevo.web.spanish import SPANISH
 
 LANGUAGES: Final = ("en", "es")
 MOST_TAGS: Final = 20
 """Maximum number of ``Accept-Language`` tags to parse. Browsers send a few, but a header can hold thousands."""
+LOCALE: Final = Path(__file__).with_name("locale")
+_ENTRY: Final = re.compile(r'^msgid ((?:".*"\s*)+)^msgstr ((?:".*"\s*)+)', re.MULTILINE)
+
+
+def parse_catalogue(text: str) -> dict[str, str]:
+    """Return the msgid/msgstr pairs of a PO file, without the header and untranslated entries. Flags are ignored."""
+    pairs = ((_unquote(msgid), _unquote(msgstr)) for msgid, msgstr in _ENTRY.findall(text))
+    return {msgid: msgstr for msgid, msgstr in pairs if msgid and msgstr}
+
+
+def _unquote(lines: str) -> str:
+    """Join the quoted lines of a PO string. JSON has the same escapes for quotes, backslashes, tabs and newlines."""
+    return "".join(json.loads(line) for line in lines.split("\n") if line.strip())
+
+
+CATALOGUES: Final = {
+    language: parse_catalogue((LOCALE / language / "LC_MESSAGES" / "relevo.po").read_text(encoding="utf-8"))
+    for language in LANGUAGES
+    if language != "en"
+}
+"""The translations by language. They are loaded at import, because the sandboxed web process cannot open files."""
 
 
 def translate(text: str, language: str) -> str:
     """Translate a text. A text without a translation is returned unchanged."""
-    return SPANISH.get(text, text) if language == "es" else text
+    return CATALOGUES.get(language, {}).get(text, text)
 
 
 def say(said: Sentence | Reason | str, language: str) -> str:

@@ -1,10 +1,11 @@
-"""Everything that the pages say is there in Spanish, with the same values in its braces."""
+"""The Spanish catalogue: it is a valid PO file, covers every dashboard text, and keeps the placeholders."""
 
 import ast
 import re
 from pathlib import Path
 
 import pytest
+from babel.messages.pofile import read_po
 from msgspec.structs import replace
 
 from relevo import web
@@ -14,13 +15,14 @@ from relevo.model.reason import SENTENCES, Reason
 from relevo.observe import explain, plan_text
 from relevo.observe.snapshot import BalancerSnapshot
 from relevo.web import pages
-from relevo.web.i18n import preferred, say
-from relevo.web.spanish import SPANISH
+from relevo.web.i18n import CATALOGUES, LOCALE, parse_catalogue, preferred, say, translate
+from relevo.web.layout import Frame, word
 from tests.unit.observe.test_health import NOW, REFUSED, server, service
 
 FOLDER = Path(web.__file__).parent
+SPANISH = CATALOGUES["es"]
 TERMS = {"tls", "not http", "status", "digest", "regex", "number in a file", "bfd session", "agent says"}
-"""Failures of checks by the names of their settings, which are the same in Spanish."""
+"""Check failures that are named after a setting, and are therefore not translated."""
 EVENT_STATES = {
     "done",
     "refused",
@@ -34,13 +36,19 @@ EVENT_STATES = {
     "had died",
     "set",
 }
-"""The states of events that are words, and no names in capitals."""
-SPEAKERS = {"Sentence": (0,), "translate": (0,), "word": (1,), "plain": (1,), "problem": (1, 3)}
-"""Functions, and which of their arguments are said."""
+"""The event states that are translated. States in capitals are not."""
+SPEAKERS = {
+    explain.Sentence.__name__: (0,),
+    translate.__name__: (0,),
+    word.__name__: (1,),
+    Frame.plain.__name__: (1,),
+    Frame.problem.__name__: (1, 3),
+}
+"""The functions that take translatable texts, with the positions of those arguments."""
 
 
 def said() -> set[str]:
-    """The words of the templates, and what the code gives to those who translate, or keeps for them in tables."""
+    """Return every translatable text of the templates, the function calls and the tables in the code."""
     words = set()
     for template in (FOLDER / "templates").iterdir():
         words |= {text for _, text in re.findall(r"""\b_\((["'])(.*?)\1\)""", template.read_text(encoding="utf-8"))}
@@ -61,23 +69,54 @@ def said() -> set[str]:
     return words | reasons | EVENT_STATES | set(explain.WAITING.values()) | {label for label, _, _ in pages.PLOTS}
 
 
-def test_spanish_is_complete_and_has_nothing_that_nobody_says():
+def test_spanish_has_no_missing_or_unused_translation():
     assert sorted(said() - SPANISH.keys()) == []
     assert sorted(SPANISH.keys() - said()) == []
 
 
-def test_a_sentence_is_said_in_spanish_with_its_reasons_and_names_stay():
+@pytest.mark.parametrize("language", CATALOGUES)
+def test_babel_reads_the_same_translations(language):
+    with (LOCALE / language / "LC_MESSAGES" / "relevo.po").open("rb") as file:
+        catalogue = read_po(file, abort_invalid=True)
+    assert str(catalogue.locale) == language
+    assert {message.id: message.string for message in catalogue if message.id and not message.fuzzy} == CATALOGUES[language]
+
+
+def test_parser_joins_lines_unescapes_and_skips_entries_without_a_translation():
+    text = r"""
+msgid ""
+msgstr "Language: es\n"
+
+#: pages.py:1
+msgid ""
+"a \"b\" "
+"c\\"
+msgstr "x\n"
+"ñ"
+
+msgid "untranslated"
+msgstr ""
+
+#~ msgid "obsolete"
+#~ msgstr "obsoleto"
+msgid "last"
+msgstr "último"
+"""
+    assert parse_catalogue(text) == parse_catalogue(text.rstrip()) == {'a "b" c\\': "x\nñ", "last": "último"}
+
+
+def test_sentence_and_nested_reasons_are_translated_but_names_are_not():
     refused = replace(REFUSED, why=Reason(Failure.REFUSED))
     virtual = service(server(1), server(2, up=False, in_plane=False, checks=(refused,)))
     sentences = explain.service(virtual, BalancerSnapshot(), NOW)
     assert [say(sentence, "es") for sentence in sentences] == [
-        "UP desde hace 30 s: sus servidores pesan 1, el quórum es 1.",
+        "UP desde hace 30 s: peso total de los servidores 1, quórum 1.",
         "1 de 2 servidores no reciben conexiones nuevas: 10.0.0.2:80 TCP_CHECK: conexión rechazada.",
     ]
 
 
 @pytest.mark.parametrize("text", SPANISH)
-def test_a_translation_has_the_same_values(text):
+def test_translation_has_the_same_placeholders(text):
     assert set(re.findall(r"{\w*}", text)) == set(re.findall(r"{\w*}", SPANISH[text]))
 
 
@@ -85,5 +124,5 @@ def test_a_translation_has_the_same_values(text):
     ("accepted", "language"),
     [("", "en"), ("es-ES,es;q=0.9,en;q=0.8", "es"), ("de,en;q=0.5,es;q=0.4", "en"), ("es;q=x, fr", "en"), ("," * 999, "en")],
 )
-def test_a_page_has_the_language_that_the_browser_prefers(accepted, language):
+def test_accept_language_selects_the_language(accepted, language):
     assert preferred(accepted) == language

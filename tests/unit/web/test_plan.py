@@ -1,4 +1,4 @@
-"""The page that asks whether a reload is meant has its plan."""
+"""The reload confirmation page shows the plan."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ def writer(daemon):
     return Asker(daemon, Access(write_token=TOKEN), authorization=f"Bearer {TOKEN}")
 
 
-def test_findings_and_consequences_stand_before_the_button_as_text():
+def test_diagnostics_and_impact_are_escaped_and_precede_the_button():
     page = Asker(Planning())("/change?do=reload", accept_language="es").body
     assert (
-        page.index("f:3: error: &lt;script") < page.index("V: todos los nodos deben coincidir en advert_int") < page.index("/do")
+        page.index("f:3: error: &lt;script") < page.index("V: advert_int debe coincidir en todos los nodos") < page.index("/do")
     )
 
 
-def test_checks_are_asked_only_for_who_may_reload():
+def test_trial_checks_run_only_with_write_permission():
     daemon = Planning()
     Asker(daemon)("/change?do=reload")
     writer(daemon)("/change?do=reload")
@@ -48,7 +48,7 @@ def test_checks_are_asked_only_for_who_may_reload():
     assert refusal(schema.Plan(former=True), Web(write_token="/t"))
 
 
-def test_a_file_that_is_edited_after_the_question_is_asked_about_again():
+def test_file_edited_after_the_prompt_requires_a_new_confirmation():
     daemon = Planning()
     (known,) = re.findall(r'name="known" value="(\w+)"', writer(daemon)("/change?do=reload").body)
     reloads = []
