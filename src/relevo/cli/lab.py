@@ -26,6 +26,7 @@ import click
 import msgspec
 from click.shell_completion import CompletionItem
 
+from relevo.cli.options import RenamedOption
 from relevo.config import Severity, compile_text, render
 from relevo.daemon.config.configuration import compile_file, flat_text
 from relevo.errors import LabError
@@ -66,8 +67,10 @@ def lab() -> None:
 
 
 _files = click.argument("files", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False))
-_stage = click.option(
-    "--stage",
+_backend = click.option(
+    "--backend",
+    cls=RenamedOption,
+    deprecated_flag="--stage",
     type=click.Choice(["auto", "namespaces", "loopback"]),
     default="auto",
     show_default=True,
@@ -75,8 +78,8 @@ _stage = click.option(
 )
 _speed_up = click.option(
     "--speed-up",
-    "--hurry",
-    "speed_up",
+    cls=RenamedOption,
+    deprecated_flag="--hurry",
     type=click.FloatRange(1, 100),
     default=1.0,
     help="Divide delay_loop and persistence_timeout by this factor.",
@@ -93,16 +96,16 @@ _config_ids = click.option(
 
 @lab.command()
 @_files
-@_stage
+@_backend
 @_speed_up
 @click.option("--web", is_flag=True, help="Serve each node's dashboard to a browser on this host.")
 @_config_ids
-def up(files: tuple[str, ...], stage: str, speed_up: float, web: bool, config_ids: tuple[str, ...]) -> None:
+def up(files: tuple[str, ...], backend: str, speed_up: float, web: bool, config_ids: tuple[str, ...]) -> None:
     """Start the cluster and keep it running until Ctrl-C."""
     _require_libraries()
     console = _progress_console()
     ended = _end_on_signals()
-    with contextlib.suppress(KeyboardInterrupt), _plan_cluster(files, config_ids, stage, speed_up, console, web=web) as cluster:
+    with contextlib.suppress(KeyboardInterrupt), _plan_cluster(files, config_ids, backend, speed_up, console, web=web) as cluster:
         cluster.start_servers()
         for director in cluster.topology.directors:
             cluster.start_director(director)
@@ -122,7 +125,7 @@ def up(files: tuple[str, ...], stage: str, speed_up: float, web: bool, config_id
 
 @lab.command()
 @_files
-@_stage
+@_backend
 @_speed_up
 @click.option("-j", "--json", "as_json", is_flag=True, help="Print the results as JSON.")
 @click.option("--details", is_flag=True, help="Also show the virtual server table and the subjects of the email alerts.")
@@ -130,7 +133,7 @@ def up(files: tuple[str, ...], stage: str, speed_up: float, web: bool, config_id
 @_config_ids
 def drill(
     files: tuple[str, ...],
-    stage: str,
+    backend: str,
     speed_up: float,
     as_json: bool,
     details: bool,
@@ -145,7 +148,7 @@ def drill(
     if keep_logs:
         _make_log_folder(keep_logs)
     try:
-        with _plan_cluster(files, config_ids, stage, speed_up, console) as cluster:
+        with _plan_cluster(files, config_ids, backend, speed_up, console) as cluster:
             outcomes = list(_drill(cluster, console))
             if keep_logs:
                 _keep_logs(cluster, keep_logs)
@@ -214,7 +217,7 @@ def _json_fields(outcome: Outcome) -> dict[str, Any]:
 
 
 def _plan_cluster(
-    files: tuple[str, ...], config_ids: tuple[str, ...], stage: str, speed_up: float, console: Console, *, web: bool = False
+    files: tuple[str, ...], config_ids: tuple[str, ...], backend: str, speed_up: float, console: Console, *, web: bool = False
 ) -> Cluster:
     """Return the cluster for these files without starting it, and print how it differs from a real deployment."""
     if len(config_ids) > len(files):
@@ -225,7 +228,7 @@ def _plan_cluster(
         for finding in compiled.findings.in_order():
             if finding.severity not in (Severity.NOTE, Severity.WARNING):
                 console.print(render(finding, compiled.sources), style="red", markup=False, highlight=False)
-    chosen = choose_stage(stage)
+    chosen = choose_stage(backend)
     console.print(f"Lab backend: {chosen.description}.", highlight=False)
     if nginx() is None:
         console.print("nginx is not installed; using Relevo's built-in web server instead.", highlight=False)

@@ -9,7 +9,7 @@ import click
 
 from relevo.api.client import ask_daemon
 from relevo.api.schema import Plan, ReloadPlan
-from relevo.cli.options import PATH, run_dir_option
+from relevo.cli.options import PATH, RenamedOption, run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
 from relevo.model.plan import Certainty
@@ -18,10 +18,16 @@ from relevo.observe.plan_text import HEADINGS, counted, line_of, subjects_of
 
 @click.command()
 @click.argument("file", type=PATH, default="")
-@click.option("--former", is_flag=True, help="Preview a rollback to the previous configuration.")
+@click.option(
+    "--rollback",
+    cls=RenamedOption,
+    deprecated_flag="--former",
+    is_flag=True,
+    help="Preview a rollback to the previous configuration.",
+)
 @click.option("-j", "--json", "as_json", is_flag=True, help="Print the plan as JSON.")
 @run_dir_option
-def plan(file: str, former: bool, as_json: bool, run_dir: str | None) -> None:
+def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
     """Preview a reload and its impact on clients (dry run).
 
     FILE defaults to the running daemon's configuration file. The output lists the file's errors and warnings, the changed
@@ -30,11 +36,11 @@ def plan(file: str, former: bool, as_json: bool, run_dir: str | None) -> None:
 
     Exit 0 if the reload would succeed, and 1 if it would be rejected or no daemon is running.
     """
-    if file and former:
-        raise click.UsageError("FILE cannot be combined with --former")
+    if file and rollback:
+        raise click.UsageError("FILE cannot be combined with --rollback")
     # The daemon has a different working directory.
-    reload = ask_daemon(run_dir, Plan(os.path.abspath(file) if file else "", former=former, ask_checks=True))
-    if former and reload.consequences is None:  # older daemons ignore ``former`` and plan the current file
+    reload = ask_daemon(run_dir, Plan(os.path.abspath(file) if file else "", former=rollback, ask_checks=True))
+    if rollback and reload.consequences is None:  # older daemons ignore ``former`` and plan the current file
         raise keeps_no_former()
     if as_json:
         echo(json_of(reload))

@@ -8,7 +8,7 @@ import click
 
 from relevo.api import schema
 from relevo.api.client import ask_daemon
-from relevo.cli.options import run_dir_option
+from relevo.cli.options import RenamedOption, run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.cli.plan import keeps_no_former
 from relevo.errors import ControlError
@@ -16,21 +16,23 @@ from relevo.observe.plan_text import line_of
 
 
 @click.command()
-@click.option("--former", is_flag=True, help="Roll back to the previous configuration.")
+@click.option(
+    "--rollback", cls=RenamedOption, deprecated_flag="--former", is_flag=True, help="Roll back to the previous configuration."
+)
 @click.option("-j", "--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @run_dir_option
-def reload(former: bool, as_json: bool, run_dir: str | None) -> None:
+def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
     """Reload the configuration file, or roll back the last reload.
 
     Print the file's errors and warnings, the changed settings and the operations that were applied. If the file has a fatal
     error, the daemon rejects it and changes nothing, and the command exits 1. Use relevo plan for a dry run.
 
-    --former does not change the file. Fix the file before the next reload or restart, which reads it again.
+    --rollback does not change the file. Fix the file before the next reload or restart, which reads it again.
     """
     try:
-        reloaded = ask_daemon(run_dir, schema.ReloadFormer() if former else schema.Reload())
+        reloaded = ask_daemon(run_dir, schema.ReloadFormer() if rollback else schema.Reload())
     except ControlError as error:
-        if former and str(error).startswith("unknown command"):  # older daemons have no error kind for this
+        if rollback and str(error).startswith("unknown command"):  # older daemons have no error kind for this
             raise keeps_no_former() from error
         raise
     if as_json:

@@ -63,8 +63,8 @@ def server(
     ready     clear the override: the configuration and health checks apply again
 
     There is no confirmation prompt. The output shows the remaining weight and the open connections. An override applies only to
-    this node, and stays in effect until you set the server to ready. If it cannot be saved for a restart, it still takes effect,
-    but the command exits 1.
+    this node, and lasts until you set the server to ready or, without --keep, restart the daemon. If it cannot be saved for a
+    restart, it still takes effect, but the command exits 1.
     """
     if (weight is not None) != (mode == ServerMode.WEIGHT):
         raise click.UsageError("'weight' needs a number, and the other modes take none")

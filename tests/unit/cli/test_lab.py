@@ -56,7 +56,7 @@ def test_drill_fails_if_any_step_fails(
 
     monkeypatch.setattr(lab.Drill, "run", run)
     (file := tmp_path / "file").write_text(FILE)
-    words = ("lab", "drill", "--stage", "loopback", file, file)
+    words = ("lab", "drill", "--backend", "loopback", file, file)
     programs = relevo(*words, "-j", "-i", "lb1", "--speed-up", 5, "--keep-logs", tmp_path / "logs")
     step = {"step": "step", "measured": "['lb1', None] at 5", "seconds": 0.123, "detail": "a detail"}
     assert (programs.status, json.loads(programs.out)) == (status, [{**step, "passed": ok} for ok in passed])
@@ -74,7 +74,7 @@ def test_drill_fails_if_any_step_fails(
 def test_lab_runs_until_a_signal_removes_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lab.Cluster, "start_director", lambda cluster, director: cluster.run_dir(director).mkdir())
     (file := tmp_path / "file").write_text(FILE)
-    with following("lab", file, "--stage", "loopback") as lines:
+    with following("lab", file, "--backend", "loopback") as lines:
         until(lambda: "Press Ctrl-C to stop and remove the lab." in lines())
         run_dir = Path(next(line for line in lines() if line.startswith("relevo status")).split()[-1])
         assert (run_dir.exists(), errno_of(lambda: socket.create_connection((FIRST, 8080)).close())) == (True, 0)
@@ -109,7 +109,7 @@ main.main()
 def test_invalid_options_are_reported_before_the_drill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lab.Drill, "run", lambda _: iter(()))
     (file := tmp_path / "file").write_text(FILE)
-    words = ("lab", "drill", "--stage", "loopback", file)
+    words = ("lab", "drill", "--backend", "loopback", file)
     assert relevo(*words, "-i", "lb1", "-i", "lb2").status == 2
     ran = relevo(*words, "--keep-logs", file / "logs")
     assert (ran.status, ran.err) == (1, f"relevo: cannot create log directory {file / 'logs'}: Not a directory\n")

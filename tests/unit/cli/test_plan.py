@@ -67,11 +67,11 @@ def test_reload_prints_nothing_to_do_only_without_changes(monkeypatch, reloaded,
 
 def test_rollback_warns_that_the_next_reload_reads_the_file(monkeypatch):
     back = schema.Reloaded(changes=[CHANGE], went_back=schema.WentBack(0.0, "/state/copy", "/etc/file"))
-    assert "/etc/file was not changed: fix it before the next reload" in run(monkeypatch, reload, back, "--former").output
+    assert "/etc/file was not changed: fix it before the next reload" in run(monkeypatch, reload, back, "--rollback").output
 
 
 @pytest.mark.parametrize(
     ("module", "answer"), [(reload, ControlError("unknown command 'reloadformer'; known: reload")), (plan, schema.ReloadPlan())]
 )
 def test_rollback_with_an_older_daemon_is_an_error(monkeypatch, module, answer):
-    assert "does not keep the previous configuration" in str(run(monkeypatch, module, answer, "--former").exception)
+    assert "does not keep the previous configuration" in str(run(monkeypatch, module, answer, "--rollback").exception)

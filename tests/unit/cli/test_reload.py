@@ -38,16 +38,16 @@ def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: Runnin
     def kinds() -> list[str]:
         return [condition.kind for condition in running.ask(schema.Status()).conditions]
 
-    assert "no previous configuration" in running.relevo("reload", "--former").err
+    assert "no previous configuration" in running.relevo("reload", "--rollback").err
     running.file.write_text(bad := service(served_port, FIRST, check="") + "virtual_servr {\n}\n")
     assert "virtual_servr" in running.relevo("reload").err
-    planned, back = running.relevo("plan", "--former"), running.relevo("reload", "--former")
+    planned, back = running.relevo("plan", "--rollback"), running.relevo("reload", "--rollback")
     assert (back.status, f"add server {SECOND}" in back.out, planned.out.startswith(back.out)) == (0, True, True)
     assert (running.file.read_text(), Kind.FORMER_IN_USE in kinds()) == (bad, True)
     assert "will load it: rolled back to the previous configuration" in running.relevo("status").out
     *_, done = (event for event in running.ask(schema.Events()).events if event.kind == "reload")
     assert say(done.why or done.reason, "es").startswith("cambios: ")
-    assert running.relevo("reload", "--former").out == ""
+    assert running.relevo("reload", "--rollback").out == ""
     assert f"delete server {SECOND}" in running.relevo("reload").out
     assert Kind.FORMER_IN_USE not in kinds()
 

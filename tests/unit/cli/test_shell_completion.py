@@ -70,7 +70,7 @@ def bash(environment: dict[str, str]) -> Iterator[int]:
         ("diff longn\tlongn\t", "diff|longname.conf|longname.conf"),
         ("explain longn\t", "explain|longname.conf"),
         ("run --file=longn\t", "run|--file=longname.conf"),
-        ("lab longn\t--stage=loo\t", "lab|longname.conf|--stage=loopback"),
+        ("lab longn\t--backend=loo\t", "lab|longname.conf|--backend=loopback"),
     ],
 )
 def test_bash_completes_across_colons(bash: int, typed: str, words: str) -> None:
