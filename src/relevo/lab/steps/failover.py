@@ -48,14 +48,14 @@ class FailoverSteps(Steps):
         """Return the steps; none without VRRP or without a second director."""
         if len(self.files.directors) < 2 or not self.files.instances():
             return []
-        failback = "preemption" if self._preempts() else "manual failback (nopreempt)"
+        failback = "failback by preemption" if self._preempts() else "nopreempt: manual failback"
         steps = [
             Step("crash the master", self.master_crashes),
-            Step(f"reboot the crashed director: {failback}", partial(self.master_returns, after_crash=True)),
+            Step(f"reboot the crashed director ({failback})", partial(self.master_returns, after_crash=True)),
             Step("stop the master gracefully", self.master_stops),
-            Step(f"start the stopped director: {failback}", self.master_returns),
+            Step(f"start the stopped director ({failback})", self.master_returns),
             Step("run a planned failover (relevo failover)", self.master_hands_over),
-            Step(f"undo the planned failover: {failback}", self.master_takes_back),
+            Step(f"undo the planned failover ({failback})", self.master_takes_back),
         ]
         if script := self._decisive_script():
             steps.append(Step(f"make vrrp_script {script.name} fail on the master", partial(self.script_fails, script)))
