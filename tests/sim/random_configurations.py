@@ -1,9 +1,9 @@
-"""Random configurations of a director, and random edits of them, for the histories of ``worlds.py``.
+"""Random VRRP configurations, and random edits of them, for the scenarios of ``scenario_model.py``.
 
-A configuration has up to three instances, V0 to V2, on two links. The values come from small sets, so that two configurations in
-a row often share an address or a virtual router id. A value that is repeated in a ``draw.choice`` is that much more likely.
+A configuration has up to three instances, V0 to V2, on two links. The values come from small sets, so consecutive configurations
+often share an address or a VRID. Repeating a value in a ``draw.choice`` increases its probability.
 
-Every draw comes from ``draw``, so a seed reproduces a history. Adding or reordering a draw changes what all seeds stand for.
+All randomness comes from ``draw``, so a seed reproduces a scenario. Adding or reordering a draw changes the result of every seed.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ OWN = {"eth0": "10.0.0.1", "eth1": "10.0.1.1"}
 """The addresses of the host under test."""
 PEER = {"eth0": "10.0.0.2", "eth1": "10.0.1.2"}
 PEER_PRIORITY = 100
-"""Between the priorities 50 and 150 of the host. A tracker's weight of 60 carries either across it."""
+"""Between the host's priorities 50 and 150. A tracker weight of 60 moves either to the other side."""
 SCRIPT = VrrpScript(name="chk", script=Script(("/bin/check",)))
 DELAYS = (LinkDelay("eth0", 0.5, 0.3),)
 MACVLANS = 0.25
@@ -91,7 +91,7 @@ def edited(draw: random.Random, old: Configuration) -> Configuration:
 
 
 def peer_configuration() -> Configuration:
-    """Return the fixed configuration of the other director: a rival for each of the virtual router ids 50 to 52."""
+    """Return the peer's fixed configuration, with a competing instance for each of the VRIDs 50 to 52."""
     return Configuration(
         vrrp_instances=tuple(
             VrrpInstance(
@@ -115,7 +115,7 @@ def _instance(draw: random.Random, number: int) -> VrrpInstance:
     instance = VrrpInstance(
         name=f"V{number}",
         interface=link,
-        virtual_router_id=50 + number + draw.choice((0, 0, 0, 20)),  # 70 and above have no rival
+        virtual_router_id=50 + number + draw.choice((0, 0, 0, 20)),  # the peer has no VRID of 70 or above
         priority=draw.choice((50, 150, 150)),
         addresses=_distinct(_address(draw, number, link) for _ in range(draw.randrange(1, 3))),
         excluded_addresses=draw.choice(((), (), (VirtualAddress(address=f"10.9.{number}.1", device=draw.choice(("", "eth1"))),))),
@@ -132,7 +132,7 @@ def _instance(draw: random.Random, number: int) -> VrrpInstance:
 
 
 def _address(draw: random.Random, number: int, link: str) -> VirtualAddress:
-    """Return one of the two virtual addresses of an instance, with random attributes."""
+    """Return one of the two VIPs of an instance, with random attributes."""
     subnet = "10.0.0" if link == "eth0" else "10.0.1"
     return VirtualAddress(
         address=f"{subnet}.{100 + 10 * number + draw.randrange(2)}",
@@ -169,7 +169,7 @@ def _with_macvlan(draw: random.Random, instance: VrrpInstance) -> VrrpInstance:
 
 
 def _with_routes(draw: random.Random, instance: VrrpInstance, number: int) -> VrrpInstance:
-    """Add a route, whose source may be the virtual address, and perhaps a rule."""
+    """Add a route, whose source may be the VIP, and possibly a rule."""
     virtual = instance.addresses[0].address
     hop = NextHop(gateway=draw.choice(("10.0.0.254", "10.0.0.253")), device=draw.choice(("", instance.interface)))
     route = Route(destination=f"10.{200 + number}.0.0/16", source=draw.choice(("", virtual)), next_hops=(hop,))

@@ -1,4 +1,4 @@
-"""A simulated director with one peer, and the random events that can happen to it.
+"""A simulated node with one peer, and the random events that can be applied to it.
 
     draw = random.Random(seed)
     run = Run(configuration(draw))
@@ -6,8 +6,8 @@
         name, act = step(draw, run)  # "eth1 down, then 0.7 s"
         act(run)
 
-``test_confluence.py`` then lets the run settle, and compares ``run.outcome()`` with the outcome of ``run.fresh()``. To add a kind
-of event, write a method of ``Run`` and a row in ``step``.
+``test_reload_equals_restart.py`` then lets the run settle, and compares ``run.outcome()`` with that of ``run.fresh()``. To add a
+kind of event, add a method to ``Run`` and a row to ``step``.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ RETRIED_S = 75.0
 
 
 def step(draw: random.Random, run: Run) -> tuple[str, Callable[[Run], None]]:
-    """Draw the next event; return its description, and a function that makes it happen and lets some time pass."""
+    """Choose the next event; return its description, and a function that applies it and advances the time."""
     link = draw.choice(LINKS)
     up = draw.random() < 0.6
     seconds = draw.choice((0.0, 0.05, 0.7, 1.5, 4.0))
@@ -49,18 +49,18 @@ def step(draw: random.Random, run: Run) -> tuple[str, Callable[[Run], None]]:
         (6, "reload", lambda run: run.reload(changed)),
         (3, f"{link} {'up' if up else 'down'}", lambda run: run.set_up(link, up)),
         (1, f"remove {link}", lambda run: run.remove_link(link)),
-        (2, f"make {link}", lambda run: run.make_link(link)),
+        (2, f"create {link}", lambda run: run.make_link(link)),
         (1, f"rename {link}", lambda run: run.rename(link)),
         (2, f"flush {link}", lambda run: run.flush(link)),
-        (3, f"add own of {link}", lambda run: run.add_own(link)),
-        (1, "take an address", lambda run: run.take_virtual_address(draw)),
-        (1, "take a route", lambda run: run.take_route(draw)),
+        (3, f"add local address of {link}", lambda run: run.add_own(link)),
+        (1, "remove a VIP", lambda run: run.take_virtual_address(draw)),
+        (1, "remove a route", lambda run: run.take_route(draw)),
         (1, "firewall", lambda run: run.firewall(not run.host.firewall)),
-        (1, "refusal", lambda run: run.refuse(not run.kernel_refuses)),
+        (1, "toggle kernel rejection", lambda run: run.refuse(not run.kernel_refuses)),
         (1, f"plane {up}", lambda run: run.plane(up)),
         (3, f"script {up}", lambda run: run.script(up)),
-        (1, "worker dies", Run.worker_dies),
-        (1, "daemon dies", Run.daemon_dies),
+        (1, "worker crashes", Run.worker_dies),
+        (1, "daemon crashes", Run.daemon_dies),
         (1, "peer", Run.peer_comes_or_goes),
     ]
     [(_, name, action)] = draw.choices(events, weights=[weight for weight, _, _ in events])
@@ -74,19 +74,19 @@ def step(draw: random.Random, run: Run) -> tuple[str, Callable[[Run], None]]:
 
 @dataclass
 class Run:
-    """The director under test (``host``) and a second director (``peer``), joined by two simulated LANs."""
+    """The node under test (``host``) and its ``peer``, connected by two simulated LANs."""
 
     configuration: Configuration
     simulation: Simulation = field(default_factory=Simulation)
     own: set[tuple[str, str]] = field(default_factory=set)
-    """The host's own addresses that should exist now, as (link, address). The director must never remove one."""
+    """The local addresses that the host should have now, as (link, address). The VRRP engine must never remove one."""
     peer_there: bool = True
     plane_ready: bool = True
     script_passes: bool = True
     firewalled: bool = False
-    """Whether the firewall was ever closed. Like ``refused``, it means that settling takes ``RETRIED_S``."""
+    """Whether the firewall has ever blocked adverts. As with ``refused``, settling then takes ``RETRIED_S``."""
     refused: bool = False
-    """Whether the kernel was ever told to refuse addresses."""
+    """Whether the kernel has ever been set to reject addresses."""
 
     def __post_init__(self) -> None:
         self.host = self._host("a", OWN)
@@ -118,11 +118,11 @@ class Run:
         former, self.configuration = self.configuration, configuration
         planned = self.host.plan(configuration)
         done = self.host.reload(configuration)
-        assert done is None or done == planned, "a reload does what its plan says"
+        assert done is None or done == planned, "the reload differs from its plan"
         self._follow_script(former)
 
     def _follow_script(self, former: Configuration) -> None:
-        """Act as the supervisor does: forget a removed script, and report the first result of a new one."""
+        """Like the supervisor, drop the value of a removed script and report the first result of a new one."""
         if not self.configuration.trackers.scripts:
             self.host.sources.clear()
         elif not former.trackers.scripts:
@@ -156,14 +156,14 @@ class Run:
         self.host.observe()
 
     def make_link(self, link: str) -> None:
-        """Create a removed link again. The director sees it first without its address, then with it."""
+        """Recreate a removed link. The engine first sees it without its address, then with it."""
         if not self.current_name(link):
             self.host.kernel.add_link(link)
             self.host.observe()
             self.add_own(link)
 
     def rename(self, link: str) -> None:
-        """Give eth1 its name back if it is renamed; otherwise rename ``link``, if that is eth1."""
+        """Restore the name of eth1 if it is renamed; otherwise rename ``link`` if that is eth1."""
         kernel = self.host.kernel
         if RENAMED in kernel.links:
             kernel.rename(RENAMED, "eth1")
@@ -178,7 +178,7 @@ class Run:
         self.host.observe()
 
     def add_own(self, link: str) -> None:
-        """Give a link the host's own address back."""
+        """Restore the local address of a link."""
         interface = self.host.kernel.links.get(self.current_name(link))
         if interface is not None and (link, OWN[link]) not in self.own:
             self.host.kernel.add(SetAddress(interface.index, OWN[link], 24))
@@ -186,7 +186,7 @@ class Run:
             self.host.observe()
 
     def take_virtual_address(self, draw: random.Random) -> None:
-        """Remove a virtual address behind the director's back: a secondary one, which takes no other address with it."""
+        """Remove a VIP as another program would. It is a secondary address, so no other address is removed with it."""
         addresses = self.host.kernel.addresses
         virtual = [address for address in addresses if address.secondary and address.set.address not in OWN.values()]
         if virtual:
@@ -194,7 +194,7 @@ class Run:
             self.host.observe()
 
     def take_route(self, draw: random.Random) -> None:
-        """Remove a route or rule behind the director's back."""
+        """Remove a route or rule as another program would."""
         if self.host.kernel.entries:
             self.host.kernel.remove_route(draw.choice(self.host.kernel.entries))
             self.host.observe()
@@ -204,7 +204,7 @@ class Run:
         return "add" in vars(self.host.kernel)
 
     def refuse(self, refuses: bool) -> None:
-        """Make the kernel refuse to add virtual addresses, or accept them again, by shadowing its method ``add``."""
+        """Make the kernel reject or accept new VIPs, by shadowing its ``add`` method."""
         kernel = self.host.kernel
         if self.kernel_refuses:
             del kernel.add
@@ -227,7 +227,7 @@ class Run:
         self.host.observe_source(PlaneReady(ready))
 
     def worker_dies(self) -> None:
-        """Kill the director's process. The supervisor tells the next one which instances were master."""
+        """Kill the VRRP process. The supervisor passes the instances that were master to its replacement."""
         masters = frozenset(name for name, router in self.director.routers.items() if router.machine.state is State.MASTER)
         self.host.events.clear()
         self.host.log.clear()
@@ -253,7 +253,7 @@ class Run:
     # -- results and invariants --------------------------------------------------------------------------------
 
     def own_addresses(self) -> set[tuple[str, str]]:
-        """Return the host's own addresses that the kernel has now, to be compared with ``own``."""
+        """Return the local addresses that the kernel has now, for comparison with ``own``."""
         names = self._link_names()
         present = set()
         for observed in self.host.kernel.addresses:
@@ -266,7 +266,7 @@ class Run:
         return {link.index: name for name, link in self.host.kernel.links.items()}
 
     def outcome(self) -> dict[str, object]:
-        """Return the state that may depend only on the present configuration and network, not on the history."""
+        """Return the state that must depend only on the current configuration and network, not on earlier events."""
         kernel, names = self.host.kernel, self._link_names()
         instances = {}
         for name, router in self.director.routers.items():
@@ -286,11 +286,11 @@ class Run:
         }
 
     def fresh(self) -> Run:
-        """Return a run without a history: a director that has just started with this configuration, in this network."""
+        """Return a new run in which the node has just started with this configuration and this network."""
         fresh = Run(Configuration())
         fresh.host.crash()
         fresh.configuration = self.configuration
-        # Copy the network, without the macvlans, addresses and routes that the director has made.
+        # Copy the network without the macvlans, addresses and routes that the engine has created.
         kernel = fresh.host.kernel
         kernel.links = {name: link for name, link in self.host.kernel.links.items() if not link.kind}
         kernel.skip_to(self.host.kernel)
@@ -317,7 +317,7 @@ class Run:
         self.host.operations.clear()
 
     def check_events(self) -> None:
-        """Assert that the last event of each instance and group has its present state, and that no event repeats a state."""
+        """Assert that the last event of each instance and group has its current state, and that no event repeats a state."""
         director = self.director
         last: dict[tuple[type, str], str] = {}
         for event in self.host.events:
@@ -330,7 +330,7 @@ class Run:
             )
         for name, group in director.virtual_routers.groups.machines.items():
             assert last.get((GroupChanged, name)) == str(group.state), f"group {name} is {group.state}, last reported {last}"
-        # Every change is logged. The log may have more lines: a takeover that fails is logged, but is no event.
+        # Every change is logged. The log may have more lines, because a failed takeover is logged but emits no event.
         lines = sum("Entering" in line.text for line in self.host.log)
         changes = sum(isinstance(event, InstanceChanged) and event.state not in ("STOP", "DELETED") for event in self.host.events)
         assert lines >= changes, f"{changes} changes, {lines} lines"
@@ -350,7 +350,7 @@ def _without_derived_devices(entry: Route | Rule) -> Route | Rule:
 
 
 def format_story(story: list[tuple[float, object]]) -> str:
-    """Format the events of a history for a failure message, each with its time."""
+    """Format the events of a scenario with their times, for a failure message."""
     return "\n".join(f"  {at:.2f}: {_brief(event)}" for at, event in story)
 
 

@@ -1,8 +1,8 @@
-"""Confluence of the balancer: after any series of reloads and server failures, it ends where a fresh start would.
+"""After any sequence of reloads and server failures, the balancer has the same state as after a fresh start.
 
-``history`` draws a configuration and up to six events from a seed, and runs them on a simulated host. On the way, ``Watcher``
-checks that the balancer's events tell the whole truth. ``RELEVO_SEED=7 pytest`` with this file runs and prints the history of
-seed 7 alone.
+``history`` generates a configuration and up to six events from a seed, and runs them on a simulated host. Meanwhile ``Watcher``
+checks that the balancer's events describe its state completely. ``RELEVO_SEED=7 pytest`` with this file runs and prints only
+the scenario of seed 7.
 """
 
 import os
@@ -100,19 +100,19 @@ def edited(draw, old):
     return Configuration(virtual_servers=tuple(services))
 
 
-# -- what must hold ----------------------------------------------------------------------------------------------------
+# -- invariants --------------------------------------------------------------------------------------------------------
 
 
 class Watcher:
-    """Follows the balancer by its events alone, as a notify script would, and asserts that this gives the true state."""
+    """Tracks the balancer only by its events, like a notify script, and asserts that this gives the actual state."""
 
     def __init__(self, host):
         self.host = host
         self.seen = 0  # how many of the host's effects have been read
-        self.up = {}  # (service, endpoint) → whether the events say that the server is up
+        self.up = {}  # (service, endpoint) → whether the server is up according to the events
         self.reported = set()  # the servers that have had an event
         self.known = set()  # the services whose initial state has been taken
-        self.quorum = {}  # service → whether the events say that it has its quorum
+        self.quorum = {}  # service → whether it has quorum according to the events
 
     def begin(self):
         """Take the initial state of each new service from its pool: there are no events for it."""
@@ -125,7 +125,7 @@ class Watcher:
                     self.up.setdefault((name, endpoint), health.up)
 
     def follow(self, declared):
-        """Read the new events, and compare the result with the pools. ``declared`` are all services there have ever been."""
+        """Read the new events and compare the result with the pools. ``declared`` lists every service configured so far."""
         pools = self.host.balancer.pools
         removed = self.known - pools.keys()
         self._read_events(declared, removed)
@@ -170,7 +170,7 @@ class Watcher:
 
 
 def verdicts(host):
-    """Return whether each server is up, keyed with the names of its checks: a reload that keeps these must keep the verdict."""
+    """Return whether each server is up, keyed with the names of its checks. A reload that keeps these must keep the status."""
     return {
         (name, endpoint, tuple(check for check, _ in check_names(health.server))): health.up
         for name, pool in host.balancer.pools.items()
@@ -179,10 +179,10 @@ def verdicts(host):
 
 
 def outcome(host):
-    """Return the state that must not depend on the history."""
+    """Return the state that must not depend on earlier events."""
     pools = {}
     for name, pool in host.balancer.pools.items():
-        in_hysteresis = pool._symbol() is Symbol.BETWEEN  # there the state depends on the history by design
+        in_hysteresis = pool._symbol() is Symbol.BETWEEN  # there the state depends on earlier events by design
         pools[name] = {
             "servers": {endpoint: health.up for endpoint, health in pool.servers.items()},
             "state": None if in_hysteresis else pool.state,
@@ -201,7 +201,7 @@ def check_table(host):
 
 
 def history(seed):
-    """Run one history; return what happened, or raise ``AssertionError`` with it."""
+    """Run one scenario and return its timeline; on failure, raise ``AssertionError`` with the timeline."""
     draw = random.Random(seed)
     alive = {(endpoint.address, port) for endpoint in SERVERS for port in (80, 8080) if draw.random() < 0.7}
     host = ServiceHost(lambda check: (check.connect.address, check.connect.port) in alive, draw.random)
@@ -219,14 +219,14 @@ def history(seed):
                 story.append((host.now, present))
                 before = verdicts(host)
                 planned = host.plan(present)
-                assert host.configure(present) == planned, "a reload does what its plan says"
+                assert host.configure(present) == planned, "the reload differs from its plan"
                 watcher.follow(declared)
                 after = verdicts(host)
-                assert all(after[key] == up for key, up in before.items() if key in after), "a reload has changed a verdict"
-            else:  # a port of a server dies or comes back
+                assert all(after[key] == up for key, up in before.items() if key in after), "a reload changed a server status"
+            else:  # a port of a server fails or recovers
                 target = (draw.choice(SERVERS).address, draw.choice((80, 8080)))
                 alive ^= {target}
-                story.append((host.now, f"{target} {'lives' if target in alive else 'dies'}"))
+                story.append((host.now, f"{target} {'up' if target in alive else 'down'}"))
             host.run(host.now + draw.choice((0.0, 0.0, 1.01, 1.5, 4.0, 12.0)))
             watcher.follow(declared)
 
@@ -248,13 +248,13 @@ def history(seed):
 
 if "RELEVO_SEED" in os.environ:
 
-    def test_one_history(capsys):
+    def test_single_scenario(capsys):
         with capsys.disabled():
             print(history(int(os.environ["RELEVO_SEED"])))  # noqa: T201
 
 else:
 
     @pytest.mark.parametrize("part", range(PARTS))
-    def test_every_history_ends_where_a_fresh_start_would(part):
+    def test_state_after_any_scenario_equals_fresh_start(part):
         for seed in SEEDS[part::PARTS]:
             history(seed)

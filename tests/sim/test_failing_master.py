@@ -1,4 +1,4 @@
-"""``preempt_failing_master`` beside ``nopreempt``: the address leaves a node whose check fails, and moves for nothing else."""
+"""``preempt_failing_master`` with ``nopreempt``: the VIP moves away from a node whose check fails, and for no other reason."""
 
 import pytest
 
@@ -24,7 +24,7 @@ def file(priority: int, lines: str = OURS, weight: int = 2) -> str:
 
 
 class Nodes:
-    """Directors with these files, whose checks pass. The first one is master."""
+    """Nodes with these configurations, whose checks pass initially. The first node is master."""
 
     def __init__(self, *files: str) -> None:
         self.simulation = Simulation()
@@ -38,7 +38,7 @@ class Nodes:
             self.checks({number: 1})
 
     def checks(self, results: dict[int, int], then_s: float = TAKEOVER_S) -> list[int]:
-        """Give nodes the results of their checks; return the node of each master after a time."""
+        """Set the nodes' check results, wait ``then_s``, and return the node number of each master."""
         for number, result in results.items():
             self.hosts[number].observe_source(Observation(TrackerKind.SCRIPT, result, "chk"))
         self.simulation.run(self.simulation.now + then_s)
@@ -52,7 +52,7 @@ class Nodes:
 
 
 @pytest.mark.parametrize("weight", ["2", "-2", "-200"])
-def test_the_address_leaves_a_failing_master_whatever_the_weight_and_does_not_come_back(weight) -> None:
+def test_vip_leaves_failing_master_for_any_weight_and_does_not_fail_back(weight) -> None:
     nodes = Nodes(file(150, weight=weight), file(100, weight=weight))
     assert nodes.checks({0: 0}) == [1]
     assert nodes.checks({0: 1}, 600) == [1]
@@ -61,15 +61,15 @@ def test_the_address_leaves_a_failing_master_whatever_the_weight_and_does_not_co
 
 
 @pytest.mark.parametrize("priorities", [(150, 100), (100, 150), (100, 100)])
-def test_where_both_fail_nothing_moves_until_one_is_well(priorities) -> None:
+def test_no_failover_while_both_nodes_fail(priorities) -> None:
     nodes = Nodes(*map(file, priorities))
-    assert nodes.checks({0: 0}, 2) == [0]  # the same database: the second notices it a little later
+    assert nodes.checks({0: 0}, 2) == [0]  # both check one database, and the second detects its failure later
     assert nodes.checks({1: 0}, 600) == [0]
     assert nodes.takeovers() == 0
     assert nodes.checks({1: 1}) == [1]
 
 
-def test_a_failing_node_is_better_than_none() -> None:
+def test_failing_backup_takes_over_when_master_crashes() -> None:
     nodes = Nodes(file(150), file(100))
     nodes.checks({1: 0})
     nodes.hosts.pop(0).crash()
@@ -77,14 +77,14 @@ def test_a_failing_node_is_better_than_none() -> None:
     assert nodes.hosts[0].has("10.0.0.51")
 
 
-def test_of_three_the_one_that_is_well_takes_over() -> None:
+def test_only_healthy_node_of_three_takes_over() -> None:
     nodes = Nodes(file(150), file(120), file(100))
     assert nodes.checks({0: 0, 1: 0}) == [2]
     assert nodes.takeovers() == 1
 
 
 @pytest.mark.parametrize(("lines", "failing_s"), [(OURS, 2), (f"{OURS}\npreempt_delay 20", 15)])
-def test_short_failures_do_not_add_up(lines: str, failing_s: float) -> None:
+def test_repeated_short_failures_cause_no_failover(lines: str, failing_s: float) -> None:
     nodes = Nodes(file(100, lines), file(150, lines))
     for _ in range(20):
         nodes.checks({0: 0}, failing_s)
@@ -93,7 +93,7 @@ def test_short_failures_do_not_add_up(lines: str, failing_s: float) -> None:
     assert nodes.checks({0: 0}, 20 + TAKEOVER_S) == [1]
 
 
-def test_a_node_that_starts_preempts_no_failing_master_before_its_own_check_has_a_result() -> None:
+def test_starting_node_does_not_preempt_before_its_first_check_result() -> None:
     nodes = Nodes(file(150), file(100))
     nodes.checks({0: 0, 1: 0})
     nodes.hosts[1].sources.clear()
@@ -111,11 +111,11 @@ def test_a_node_that_starts_preempts_no_failing_master_before_its_own_check_has_
         (file(150, "nopreempt", weight=-253), file(100), True),
     ],
 )
-def test_beside_a_node_without_the_keyword_there_is_one_master(master: str, backup: str, moves: bool) -> None:
+def test_cluster_with_keyword_on_one_node_has_one_master(master: str, backup: str, moves: bool) -> None:
     assert Nodes(master, backup).checks({0: 0}, 60) == [int(moves)]
 
 
-def test_a_group_moves_as_a_whole_for_the_check_of_one_member() -> None:
+def test_sync_group_fails_over_when_one_member_check_fails() -> None:
     group = "vrrp_sync_group G {\ngroup {\nV51\nV52\n}\nsync_group_tracking_weight\n}\n"
     nodes = Nodes(*(group + file(priority) + INSTANCE.format(52, priority, "nopreempt") for priority in (150, 100)))
     assert nodes.checks({0: 0}) == [1, 1]

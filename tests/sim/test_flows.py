@@ -1,4 +1,4 @@
-"""Connections through many directors: what the table keeps together, and what only synchronisation does."""
+"""ECMP across many directors: which connections survive through Maglev hashing, and which need connection sync."""
 
 import pytest
 
@@ -17,27 +17,27 @@ def outcome(fabric, *events):
     return run(fabric, [Event(0.0, "start", EVERYBODY), *events], FLOWS, LASTS_S, seed=1)
 
 
-def test_directors_that_come_and_go_break_nothing(fabric):
+def test_director_failure_and_return_break_no_connection(fabric):
     became = outcome(fabric, Event(60.0, "dies", EVERYBODY[1:]), Event(120.0, "returns", EVERYBODY))
-    assert became.moved["dies"] > became.crossings["dies"] / 8, "the router moves connections of others too"
+    assert became.moved["dies"] > became.crossings["dies"] / 8, "the router also moves the connections of other directors"
     assert not became.broken
 
 
-def test_a_server_that_fails_moves_no_client_of_another(fabric):
+def test_server_failure_does_not_move_clients_of_other_servers(fabric):
     down = frozenset((7,))
     for client in range(5000):
         before, after = fabric.server_of(client, frozenset()), fabric.server_of(client, down)
         assert after == before or before == 7
 
 
-def test_only_connections_of_the_stand_in_break_when_server_and_director_change_together(fabric):
+def test_only_fallback_connections_break_when_server_and_director_change_together(fabric):
     down = frozenset((7,))
     became = outcome(fabric, Event(30.0, "fails", EVERYBODY, down), Event(120.0, "both", EVERYBODY[:4]))
     share = became.broken["both"] / became.crossings["both"]
-    assert 0 < share < 2 / 50, "those that another server had taken over, and the router moves"
+    assert 0 < share < 2 / 50, "only connections on a fallback server that the router moves may break"
     assert became.broken_synced["both"] < became.broken["both"] / 5
 
 
-def test_it_can_be_repeated(fabric):
+def test_same_seed_gives_same_result(fabric):
     event = Event(60.0, "dies", EVERYBODY[1:])
     assert outcome(fabric, event) == outcome(fabric, event)

@@ -1,4 +1,6 @@
-"""Directors with beats on a simulated segment: who serves when one way between them is cut, and how soon after a crash."""
+"""Nodes with heartbeats on a simulated LAN: which one is master when a channel is blocked, and the failover time after a
+crash.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -34,7 +36,7 @@ STEP_S = 0.01
 
 
 class Cluster:
-    """Directors a, b … and a router on a LAN. With ``cable`` their beats have a network of their own."""
+    """Nodes a, b, … and a router on a LAN. With ``cable`` the heartbeats use a dedicated network."""
 
     def __init__(self, priorities=(150, 100), *, more=KEY, instance="", cable=False, seed=0, file=FILE):
         self.simulation = Simulation(seed)
@@ -61,7 +63,7 @@ class Cluster:
         return host
 
     def run(self, seconds):
-        """Return who has the address then; ``two_s`` and ``none_s`` say for how long two had it meanwhile, or nobody."""
+        """Run, and return the nodes that then have the VIP. ``two_s`` and ``none_s`` are the times with two holders or none."""
         counts = []
         for _ in range(round(seconds / STEP_S)):
             self.simulation.run(self.simulation.now + STEP_S)
@@ -96,8 +98,8 @@ class Cluster:
 
 
 @pytest.mark.parametrize("after_s", [0.0, 0.03, 0.06, 0.09])
-@pytest.mark.parametrize("more", [KEY, "", f"witness {ROUTER}\nwithout_proof yield"])
-def test_a_crash_costs_at_most_four_tenths_of_a_second(after_s, more):
+@pytest.mark.parametrize("more", [KEY, "", f"witness {ROUTER}\nno_quorum_policy yield"])
+def test_failover_after_crash_takes_at_most_400_ms(after_s, more):
     cluster = Cluster(more=more)
     cluster.run(after_s)
     cluster.crash("a")
@@ -107,20 +109,20 @@ def test_a_crash_costs_at_most_four_tenths_of_a_second(after_s, more):
 
 
 @pytest.mark.parametrize(("cable", "within_s"), [(True, 0.12), (False, 0.41)])
-def test_a_master_that_loses_its_link_says_so_by_its_beats_or_is_lost(cable, within_s):
+def test_link_failure_of_master_is_detected_by_heartbeat_content_or_timeout(cable, within_s):
     cluster = Cluster(cable=cable)
     cluster.hosts["a"].kernel.set_up("eth0", False)
     cluster.hosts["a"].observe()
     assert cluster.run(within_s) == "b"
 
 
-def test_a_killed_daemon_is_succeeded_at_once_though_its_kernel_answers():
+def test_killed_daemon_causes_fast_failover_although_its_kernel_answers():
     cluster = Cluster()
     cluster.hosts["a"].crash()
     assert cluster.run(0.45) == "b"
 
 
-def test_a_daemon_that_stands_still_while_its_kernel_serves_gets_the_time_of_vrrp():
+def test_stalled_daemon_with_live_kernel_gets_vrrp_timeout():
     cluster = Cluster()
     cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
     assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
@@ -128,7 +130,7 @@ def test_a_daemon_that_stands_still_while_its_kernel_serves_gets_the_time_of_vrr
     assert cluster.takeovers() == 1
 
 
-def test_the_best_of_two_backups_takes_over_alone():
+def test_only_highest_priority_backup_takes_over():
     cluster = Cluster((150, 99, 100))
     cluster.crash("a")
     assert (cluster.run(5.0), cluster.takeovers()) == ("c", 1)
@@ -136,7 +138,7 @@ def test_the_best_of_two_backups_takes_over_alone():
 
 
 @pytest.mark.parametrize("name", ["a", "b"])
-def test_pauses_of_a_quarter_of_a_second_move_nothing(name):
+def test_pauses_of_250_ms_cause_no_failover(name):
     cluster = Cluster()
     for _ in range(12):
         cluster.pause(name, 0.25)
@@ -145,14 +147,14 @@ def test_pauses_of_a_quarter_of_a_second_move_nothing(name):
 
 
 @pytest.mark.parametrize("seconds", [0.39, 0.4, 0.41, 5.0])
-def test_a_backup_that_stood_still_has_heard_no_silence(seconds):
+def test_paused_backup_does_not_take_over(seconds):
     cluster = Cluster()
     cluster.pause("b", seconds)
     assert (cluster.run(5.0), cluster.takeovers()) == ("a", 0)
 
 
 @pytest.mark.parametrize("seconds", [0.3, 0.33, 0.36, 0.39, 0.4, 0.41])
-def test_a_master_that_is_frozen_for_about_the_limit_is_the_only_one_afterwards(seconds):
+def test_master_paused_near_timeout_is_only_master_afterwards(seconds):
     cluster = Cluster()
     cluster.pause("a", seconds)
     assert cluster.run(5.0) == "a"
@@ -161,7 +163,7 @@ def test_a_master_that_is_frozen_for_about_the_limit_is_the_only_one_afterwards(
     assert cluster.lan.owners[VIP] == "a"
 
 
-def test_a_third_of_all_packets_lost_moves_nothing():
+def test_packet_loss_of_one_third_causes_no_failover():
     cluster = Cluster()
     cluster.lan.losses = {"a": 0.33, "b": 0.33}
     cluster.simulation.run(300.0)
@@ -169,7 +171,7 @@ def test_a_third_of_all_packets_lost_moves_nothing():
 
 
 @pytest.mark.parametrize("instance", ["", "nopreempt", "use_vmac", "version 3\nadvert_int 0.1"])
-def test_without_adverts_the_master_stays_and_both_say_so(instance):
+def test_blocked_adverts_keep_master_and_both_nodes_report_problem(instance):
     cluster = Cluster(instance=instance)
     cluster.lan.deaf = {"b"}
     assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
@@ -179,7 +181,7 @@ def test_without_adverts_the_master_stays_and_both_say_so(instance):
     assert (cluster.run(2.0), cluster.said("a"), cluster.said("b")) == ("a", [], [])
 
 
-def test_adverts_that_are_quicker_than_beats_wait_for_none_and_a_split_ends():
+def test_adverts_faster_than_heartbeats_fail_over_at_once_and_split_brain_ends():
     cluster = Cluster(instance="version 3\nadvert_int 0.01")
     cluster.lan.deaf = {"b"}
     assert (cluster.run(3.0), cluster.takeovers(), cluster.lan.owners[VIP]) == ("a", 1, "a")
@@ -191,7 +193,7 @@ def test_adverts_that_are_quicker_than_beats_wait_for_none_and_a_split_ends():
 
 
 @pytest.mark.parametrize("event", ["crash", "stop", "hand over", "lower priority"])
-def test_without_adverts_the_address_still_moves_when_it_should(event):
+def test_failover_works_while_adverts_are_blocked(event):
     cluster = Cluster()
     cluster.lan.deaf = {"b"}
     cluster.run(5.0)
@@ -208,8 +210,8 @@ def test_without_adverts_the_address_still_moves_when_it_should(event):
 
 @pytest.mark.parametrize("fault", ["cut", "cut_in", "cut_out", "slow", "another key", "no key", "no directors"])
 @pytest.mark.parametrize("name", ["a", "b"])
-def test_without_beats_all_is_as_vrrp_has_it(fault, name):
-    """Nobody answers for the address here, as in some clouds: the hurried adverts alone must do."""
+def test_lost_heartbeats_fall_back_to_plain_vrrp(fault, name):
+    """ARP requests for the VIP get no reply here, as in some clouds, so the fast adverts must be sufficient."""
     cluster = Cluster(cable=True)
     cluster.simulation.ask = lambda *_: None
     match fault:
@@ -227,15 +229,15 @@ def test_without_beats_all_is_as_vrrp_has_it(fault, name):
     assert cluster.none_s > 2.5
 
 
-def test_a_firewall_that_keeps_both_ways_from_the_backup_moves_nothing():
+def test_blocking_adverts_and_heartbeats_to_backup_causes_no_failover():
     cluster = Cluster()
     cluster.lan.deaf, cluster.hosts["b"].beats.filtered = {"b"}, True
     assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
     cluster.pause("a", 5.0)
-    assert cluster.run(5.0) == "ab"  # that firewall may keep clients out too: a must not yield
+    assert cluster.run(5.0) == "ab"  # the firewall may block clients too, so a must not step down
 
 
-def test_a_backup_that_hears_adverts_and_no_beats_still_preempts():
+def test_backup_with_adverts_but_no_heartbeats_still_preempts():
     cluster = Cluster()
     cluster.hosts["b"].beats.filtered = True
     cluster.run(2.0)
@@ -244,12 +246,12 @@ def test_a_backup_that_hears_adverts_and_no_beats_still_preempts():
     assert cluster.run(5.0) == "b"
 
 
-def test_a_master_that_is_not_heard_leaves_the_address_to_its_successor_until_it_is():
+def test_master_that_cannot_send_steps_down_until_it_can():
     cluster = Cluster()
     cluster.lan.cut_out = {"a"}
     assert (cluster.run(5.0), cluster.takeovers()) == ("b", 1)
     assert cluster.two_s <= 0.3
-    cluster.hosts["a"].beats.filtered = True  # b's kernel sends no more when its ARP entry has expired
+    cluster.hosts["a"].beats.filtered = True  # b's kernel stops sending when its ARP entry has expired
     assert (cluster.run(8.0), cluster.takeovers(), cluster.said("a")) == ("b", 1, [("adverts_cut", "deaf_master")])
     cluster.lan.cut_out, cluster.hosts["a"].beats.filtered = set(), False
     assert (cluster.run(5.0), cluster.lan.owners[VIP]) == ("a", "a")
@@ -262,7 +264,7 @@ def knowing_the_router(cluster, how):
 
 
 @pytest.mark.parametrize("how", ["gateway", "neighbour", "witness"])
-def test_a_master_does_not_yield_to_one_that_hears_nobody(how):
+def test_master_does_not_step_down_for_peer_that_cannot_receive(how):
     cluster = knowing_the_router(Cluster(more=f"witness {ROUTER}" * (how == "witness")), how)
     cluster.lan.cut_in = {"b"}
     assert "a" in cluster.run(12.0)
@@ -271,7 +273,7 @@ def test_a_master_does_not_yield_to_one_that_hears_nobody(how):
 
 @pytest.mark.parametrize("how", ["gateway", "neighbour", "witness"])
 @pytest.mark.parametrize(("cut", "serves"), [("a", "b"), ("b", "a")])
-def test_the_one_that_reaches_the_clients_serves_when_the_lan_splits(how, cut, serves):
+def test_node_with_client_connectivity_is_master_during_lan_partition(how, cut, serves):
     cluster = knowing_the_router(Cluster(cable=True, more=f"witness {ROUTER}" * (how == "witness")), how)
     cluster.lan.cut = {cut}
     assert (cluster.run(15.0), cluster.takeovers(), cluster.lan.owners[VIP]) == (serves, int(serves == "b"), serves)
@@ -281,7 +283,7 @@ def test_the_one_that_reaches_the_clients_serves_when_the_lan_splits(how, cut, s
 
 
 def without_an_address_at_b(more=KEY):
-    """Return a pair with a cable whose backup has no address on the LAN, from which it could ask by ARP."""
+    """Return a pair with a dedicated heartbeat link, whose backup has no LAN address from which to send ARP probes."""
     cluster = knowing_the_router(Cluster(cable=True, more=more), "gateway")
     b, file = cluster.hosts["b"], cluster.files["b"]
     b.reload(replace(file, vrrp_instances=(replace(file.vrrp_instances[0], source_address="10.0.1.2"),)))
@@ -291,7 +293,7 @@ def without_an_address_at_b(more=KEY):
     return cluster
 
 
-def test_a_backup_that_cannot_ask_does_not_take_a_daemon_that_stands_still_for_dead():
+def test_backup_without_arp_probes_waits_vrrp_timeout_for_stalled_daemon():
     cluster = without_an_address_at_b()
     cluster.hosts["a"].deadline, cluster.hosts["a"].expire = lambda: None, lambda: None
     assert (cluster.run(2.5), cluster.takeovers()) == ("a", 0)
@@ -299,28 +301,28 @@ def test_a_backup_that_cannot_ask_does_not_take_a_daemon_that_stands_still_for_d
     assert cluster.takeovers() == 1
 
 
-def test_a_backup_that_cannot_ask_takes_over_from_a_master_that_reaches_nobody():
+def test_backup_without_arp_probes_takes_over_from_isolated_master():
     cluster = without_an_address_at_b()
     cluster.lan.cut = {"a"}
     assert "b" in cluster.run(5.0)
     assert cluster.hosts["b"].director.second_way.roll_call.reach("eth0") is Reach.NOT_ASKED
 
 
-def test_a_witness_that_cannot_be_asked_is_named_and_makes_no_master_yield():
-    cluster = without_an_address_at_b(f"without_proof yield\nwitness {ROUTER}")
+def test_witness_that_cannot_be_probed_is_reported_and_causes_no_step_down():
+    cluster = without_an_address_at_b(f"no_quorum_policy yield\nwitness {ROUTER}")
     cluster.crash("a")
     cluster.run(5.0)
     assert (cluster.run(10.0), cluster.none_s) == ("b", 0)
     assert "not_in_force" in [condition.kind for condition in cluster.hosts["b"].conditions()]
 
 
-def test_one_that_hears_its_successor_and_reaches_nobody_does_not_preempt_it():
+def test_node_that_can_only_receive_does_not_preempt_new_master():
     cluster = knowing_the_router(Cluster(cable=True), "gateway")
     cluster.lan.cut_out = {"a"}
     assert (cluster.run(15.0), cluster.takeovers()) == ("b", 1)
 
 
-def test_both_serve_and_say_so_if_neither_knows_its_side():
+def test_both_nodes_stay_master_and_report_it_if_connectivity_is_unknown():
     cluster = Cluster(cable=True)
     cluster.lan.cut = {"a"}
     assert (cluster.run(12.0), cluster.takeovers()) == ("ab", 1)
@@ -331,14 +333,14 @@ def test_both_serve_and_say_so_if_neither_knows_its_side():
     ("priorities", "more", "cut", "serves"),
     [
         ((150, 100), "", "a", "ab"),
-        ((150, 100), "without_proof yield", "a", "ab"),
-        ((150, 100), f"without_proof yield\nwitness {ROUTER}", "a", "b"),
-        ((150, 100), f"without_proof yield\nwitness {ROUTER}", "b", "a"),
-        ((150, 100, 50), "without_proof yield", "a", "b"),
-        ((150, 100, 50), "without_proof yield", "b", "a"),
+        ((150, 100), "no_quorum_policy yield", "a", "ab"),
+        ((150, 100), f"no_quorum_policy yield\nwitness {ROUTER}", "a", "b"),
+        ((150, 100), f"no_quorum_policy yield\nwitness {ROUTER}", "b", "a"),
+        ((150, 100, 50), "no_quorum_policy yield", "a", "b"),
+        ((150, 100, 50), "no_quorum_policy yield", "b", "a"),
     ],
 )
-def test_in_a_full_partition_the_chosen_rule_holds(priorities, more, cut, serves):
+def test_full_partition_follows_no_quorum_policy(priorities, more, cut, serves):
     cluster = Cluster(priorities, more=more)
     cluster.lan.cut = {cut}
     assert cluster.run(8.0) == serves
@@ -353,27 +355,27 @@ def test_in_a_full_partition_the_chosen_rule_holds(priorities, more, cut, serves
     ("more", "lifetimes"),
     [
         ("", {}),
-        ("without_proof yield", {}),
-        (f"without_proof yield\nwitness {ROUTER}", {VIP: 2, "fd00::1": 2, "fd01::1": 2, "10.3.0.1": 2, "10.3.0.2": 2}),
+        ("no_quorum_policy yield", {}),
+        (f"no_quorum_policy yield\nwitness {ROUTER}", {VIP: 2, "fd00::1": 2, "fd01::1": 2, "10.3.0.1": 2, "10.3.0.2": 2}),
     ],
 )
-def test_addresses_lapse_where_a_node_yields_and_nothing_of_the_host_goes_with_them(more, lifetimes):
+def test_vips_get_lifetime_with_yield_policy_unless_expiry_affects_host_addresses(more, lifetimes):
     excluded = ["fd00::1", "fd01::1/64 noprefixroute", "fd02::1/64", "10.3.0.1/24", "10.3.0.2/24", "10.4.0.1/24"]
     cluster = Cluster(more=more, instance="\n".join(("virtual_ipaddress_excluded {", *excluded, "}")))
     a, b = cluster.hosts.values()
-    a.kernel.add(SetAddress(a.director.world.links["eth0"].index, "10.4.0.2", 24))  # a secondary address of the host's own
+    a.kernel.add(SetAddress(a.director.world.links["eth0"].index, "10.4.0.2", 24))  # a local secondary address
     a.observe()
     assert {address.address: seconds for address, seconds in a.director.lifetimes.items()} == lifetimes
     assert not b.director.lifetimes
 
 
-def test_a_backup_believes_a_third_director_that_hears_the_master(monkeypatch):
+def test_backup_trusts_third_node_that_receives_master(monkeypatch):
     cluster = Cluster((150, 100, 50))
     monkeypatch.setattr(type(cluster.lan), "joins", lambda _, sender, receiver: {sender, receiver} != {"a", "b"})
     assert (cluster.run(12.0), cluster.takeovers()) == ("a", 0)
 
 
-def test_a_takeover_waits_until_the_fence_script_succeeds():
+def test_takeover_waits_until_fence_script_succeeds():
     cluster = Cluster(more="fence_script /sbin/power-off")
     runs, results = [], iter(("exit status 1", ""))
     cluster.hosts["b"].fence = lambda address: runs.append(address) or next(results)
@@ -388,7 +390,7 @@ def with_a_fence(more="", **how):
     return cluster, runs
 
 
-def test_a_backup_that_lost_the_master_while_in_fault_fences_it_when_it_has_recovered():
+def test_backup_that_lost_master_during_fault_fences_it_after_recovery():
     cluster, runs = with_a_fence()
     b = cluster.hosts["b"]
     b.kernel.set_up("eth0", False)
@@ -397,13 +399,13 @@ def test_a_backup_that_lost_the_master_while_in_fault_fences_it_when_it_has_reco
     assert (cluster.run(5.0), runs) == ("a", [])
     b.kernel.set_up("eth0", True)
     b.observe()
-    assert (cluster.run(3.0), runs) == ("a", [])  # the port of its switch may not forward yet
+    assert (cluster.run(3.0), runs) == ("a", [])  # its switch port may not be forwarding yet
     assert (cluster.run(7.0), set(runs)) == ("a", {"10.0.0.1"})
 
 
 @pytest.mark.parametrize(("then", "serves", "fenced"), [("lower priority", "b", False), ("cut", "a", True)])
 @pytest.mark.parametrize("more", ["", f"witness {ROUTER}"])
-def test_where_beats_alone_are_cut_a_master_is_preempted_and_a_silent_one_is_fenced(more, then, serves, fenced):
+def test_with_heartbeats_blocked_master_is_preempted_and_silent_master_is_fenced(more, then, serves, fenced):
     cluster, runs = with_a_fence(more, cable=True)
     cluster.cable.cut = {"a"}
     cluster.run(5.0)
@@ -415,7 +417,7 @@ def test_where_beats_alone_are_cut_a_master_is_preempted_and_a_silent_one_is_fen
     assert (cluster.run(10.0), bool(runs)) == (serves, fenced)
 
 
-def test_a_master_that_has_come_back_by_its_adverts_alone_is_fenced_too():
+def test_master_that_returned_without_heartbeats_is_fenced():
     cluster, runs = with_a_fence(cable=True)
     cluster.cable.cut = {"a"}
     for back, serves in ((False, "b"), (True, "a")):
@@ -426,7 +428,7 @@ def test_a_master_that_has_come_back_by_its_adverts_alone_is_fenced_too():
     assert (cluster.run(10.0), set(runs)) == ("a", {"10.0.1.1"})
 
 
-def test_a_master_whose_adverts_are_dropped_is_not_fenced_sooner_for_standing_still():
+def test_stalled_master_with_blocked_adverts_is_not_fenced_early():
     cluster, runs = with_a_fence()
     cluster.lan.deaf = {"b"}
     cluster.run(8.0)
@@ -436,13 +438,13 @@ def test_a_master_whose_adverts_are_dropped_is_not_fenced_sooner_for_standing_st
 
 
 @pytest.mark.parametrize(("more", "cable_too"), [(f"witness {ROUTER}", True), ("", False)])
-def test_a_backup_that_is_cut_off_from_the_clients_fences_nobody_for_its_other_instance(more, cable_too):
+def test_backup_isolated_from_clients_does_not_fence_for_its_other_instance(more, cable_too):
     cluster, runs = with_a_fence(more, file=FILE + INSIDE, cable=cable_too)
     cluster.lan.cut, cluster.cable.cut = {"b"}, {"b"} if cable_too else set()
     assert (cluster.run(15.0), runs) == ("a", [])
 
 
-def test_a_fence_script_has_no_master_preempted_that_would_not_hear_it():
+def test_fence_script_does_not_let_node_that_cannot_send_preempt():
     cluster, runs = with_a_fence()
     a = cluster.hosts["a"]
     a.observe_source(HandOverRequested("V"))
@@ -455,14 +457,14 @@ def test_a_fence_script_has_no_master_preempted_that_would_not_hear_it():
     assert (cluster.run(15.0), runs) == ("b", [])
 
 
-def test_a_hand_over_waits_for_the_skew_time_of_a_long_interval():
+def test_planned_failover_waits_for_skew_time_of_long_interval():
     cluster = Cluster(instance="version 3\nadvert_int 2")
     cluster.run(5.0)
     cluster.hosts["a"].observe_source(HandOverRequested("V"))
     assert cluster.run(2.0) == "b"
 
 
-def test_beats_tell_of_a_master_again_whose_hand_over_has_failed():
+def test_heartbeats_report_master_again_after_failed_planned_failover():
     cluster = Cluster(cable=True)
     a, b = cluster.hosts.values()
     b.kernel.set_up("eth0", False)
@@ -472,7 +474,7 @@ def test_beats_tell_of_a_master_again_whose_hand_over_has_failed():
     assert b.director.second_way.others.rival(b.director.routers["V"]) is not None
 
 
-def test_the_order_of_addresses_may_differ_between_the_files():
+def test_vip_order_may_differ_between_nodes():
     cluster = Cluster(instance="virtual_ipaddress {\n10.0.0.241/24\n}")
     file = cluster.files["b"]
     (instance,) = file.vrrp_instances
@@ -482,8 +484,8 @@ def test_the_order_of_addresses_may_differ_between_the_files():
     assert (cluster.run(8.0), cluster.takeovers()) == ("a", 0)
 
 
-def test_a_witness_in_the_subnet_of_a_virtual_address_alone_is_none_for_the_master_either():
-    cluster = Cluster(more="witness 192.0.2.254\nwithout_proof yield", instance="virtual_ipaddress {\n192.0.2.10/24\n}")
+def test_witness_reachable_only_through_vip_subnet_is_ignored_by_master_too():
+    cluster = Cluster(more="witness 192.0.2.254\nno_quorum_policy yield", instance="virtual_ipaddress {\n192.0.2.10/24\n}")
     assert cluster.said("a") == cluster.said("b") == [("not_in_force", "text")]
     cluster.lan.cut = {"b"}
     cluster.run(20.0)
@@ -509,7 +511,7 @@ vrrp_instance INSIDE {{
 
 
 @pytest.mark.parametrize(("how", "cut", "serves"), [("cut", "a", "b"), ("cut_out", "a", "b"), ("cut", "b", "a")])
-def test_a_sync_group_goes_to_the_one_that_reaches_the_clients_though_its_other_network_works(how, cut, serves):
+def test_sync_group_moves_to_node_with_client_connectivity_although_other_network_works(how, cut, serves):
     cluster = Cluster(file=FILE + INSIDE, cable=True, more=f"witness {ROUTER}")
     setattr(cluster.lan, how, {cut})
     assert cluster.run(6.0) == serves
@@ -518,21 +520,21 @@ def test_a_sync_group_goes_to_the_one_that_reaches_the_clients_though_its_other_
     assert (cluster.run(14.0), cluster.said("a"), cluster.said("b")) == ("a", [], [])
 
 
-def test_beats_without_a_key_do_not_decide_on_signed_adverts():
+def test_heartbeats_without_key_do_not_override_authenticated_adverts():
     cluster = Cluster(more="", instance="authentication {\nauth_type AH\nauth_pass secret\n}")
-    assert any("adverts alone decide on V" in line.text for line in cluster.hosts["b"].log)
+    assert any("The master of V is elected by VRRP adverts only" in line.text for line in cluster.hosts["b"].log)
     cluster.lan.deaf = {"b"}
     assert cluster.run(5.0) == "ab"
 
 
-def test_a_witness_on_no_link_is_named():
-    cluster = Cluster(more="witness 192.0.2.1\nwithout_proof yield")
+def test_witness_outside_all_local_subnets_is_reported():
+    cluster = Cluster(more="witness 192.0.2.1\nno_quorum_policy yield")
     assert cluster.said("b") == [("not_in_force", "text")]
     cluster.crash("a")
     assert cluster.run(0.5) == "b"
 
 
-def test_a_recording_that_begins_in_a_split_is_replayed_with_the_same_decisions():
+def test_recording_started_while_adverts_are_blocked_replays_same_decisions():
     cluster = Cluster()
     backup, cluster.lan.deaf = cluster.hosts["b"], {"b"}
     cluster.simulation.run(10.0)

@@ -1,6 +1,6 @@
-"""Random clusters in random troubles keep the invariants; and the judge notices when they do not.
+"""Random clusters satisfy the invariants under random faults, and the invariant checker detects injected bugs.
 
-A counterexample is a seed: ``RELEVO_SEED=n pytest tests/sim/test_random_scenarios.py -k invariants`` runs that history alone.
+To repeat a counterexample, run ``RELEVO_SEED=n pytest tests/sim/test_random_scenarios.py -k invariants``.
 """
 
 import math
@@ -31,7 +31,7 @@ PARTS = sized(2, 100)
 
 
 def first_violation(seeds, beats=False):
-    """Return the first seed with a violation, and the history of the events that it takes."""
+    """Return the first seed with a violation, the minimal events that cause it, and their result."""
     for seed in seeds:
         cluster = random_cluster(seed, ours=True, beats=beats)
         events = random_events(cluster, seed)
@@ -43,7 +43,7 @@ def first_violation(seeds, beats=False):
 
 @pytest.mark.parametrize("part", range(PARTS))
 @pytest.mark.parametrize("beats", [False, True])
-def test_the_invariants_hold(part, beats):
+def test_invariants_hold_in_random_scenarios(part, beats):
     if failure := first_violation(SEEDS[part :: PARTS * (10 if beats else 1)], beats):
         seed, _, history = failure
         timeline = "".join(f"{moment.at:10.3f} {moment.node}: {moment.text}\n" for moment in history.moments)
@@ -54,22 +54,22 @@ def test_the_invariants_hold(part, beats):
     "seed",
     [
         pytest.param(5021, id="failover --back while adverts are dropped"),
-        pytest.param(5079, id="a third director answers on the network that is cut"),
-        pytest.param(7043, id="a group is handed over to priority 1, whose skew time is a whole interval"),
-        pytest.param(7089, id="a delay has begun before the master is known to reach more"),
-        pytest.param(20254, id="a group comes back from a backup that is cut off too"),
-        pytest.param(22849, id="a delay has begun before beats tell of a higher priority"),
-        pytest.param(850500690, id="each node of a group cannot send on another network"),
-        pytest.param(850500613, id="a group goes to a director whose beats are cut"),
-        pytest.param(850500901, id="a delay between a higher and a lower master"),
+        pytest.param(5079, id="third node replies on the partitioned network"),
+        pytest.param(7043, id="planned failover of a group to priority 1, whose skew time is a whole interval"),
+        pytest.param(7089, id="preempt delay starts before the master's better connectivity is known"),
+        pytest.param(20254, id="group fails back from a backup that is isolated too"),
+        pytest.param(22849, id="preempt delay starts before heartbeats report a higher priority"),
+        pytest.param(850500690, id="each node of a group cannot send on a different network"),
+        pytest.param(850500613, id="group moves to a node whose heartbeats are blocked"),
+        pytest.param(850500901, id="preempt delay with both a higher and a lower master"),
     ],
 )
 @pytest.mark.parametrize("beats", [False, True])
-def test_the_invariants_hold_in_rare_histories(seed, beats):
+def test_invariants_hold_in_rare_scenarios(seed, beats):
     assert first_violation([seed], beats) is None
 
 
-def test_random_files_have_no_errors_and_every_trouble_is_drawn():
+def test_random_files_have_no_errors_and_every_fault_is_generated():
     for seed in range(40):
         for node, text in random_files(seed, ours=True).items():
             assert {f.severity for f in compile_text(text, node).findings.in_order()} <= {Severity.NOTE, Severity.WARNING}, text
@@ -83,10 +83,10 @@ def binary(number):
 
 
 @pytest.mark.parametrize("part", range(sized(1, 30)))
-def test_skipping_quiet_time_changes_nothing(part, monkeypatch):
-    # With other times than binary fractions, rounding decides whether a delay of five intervals is over with the fifth.
+def test_skipping_idle_time_does_not_change_the_result(part, monkeypatch):
+    # Use binary fractions. Otherwise rounding decides whether a delay of five intervals ends with the fifth advert.
     monkeypatch.setattr(lan, "LATENCY_S", binary(lan.LATENCY_S))
-    # What a master remembers of a rival's announcements is the known exception: it fades with minutes that are skipped.
+    # Known exception: a master's record of address conflicts expires after minutes, which are skipped.
     monkeypatch.setattr(Defence, "MAX_RETORTS", math.inf)
     monkeypatch.setattr(Defence, "LONGEST_S", Defence.FIRST_S)
     skipped_s = 0.0
@@ -102,13 +102,13 @@ def test_skipping_quiet_time_changes_nothing(part, monkeypatch):
     assert skipped_s > 1000
 
 
-# -- single troubles, whose cost the RFC gives --------------------------------------------------------------------------
+# -- single faults, with outage times from the RFC ----------------------------------------------------------------------
 
 PAIR = "vrrp_instance V {{\ninterface eth0\nvirtual_router_id 51\npriority {}\nvirtual_ipaddress {{\n192.0.2.80\n}}\n}}"
 SKEW_S = (256 - 100) / 256
 
 
-def test_two_nodes_on_one_cable_are_in_one_subnet_whatever_other_links_they_have():
+def test_nodes_on_one_segment_share_subnet_regardless_of_other_links():
     tracking = PAIR.replace("priority {}", "priority {}\ntrack_interface {{\nbond0\n}}")
     files = {"a": compile_text(PAIR.format(150), "a").configuration, "b": compile_text(tracking.format(100), "b").configuration}
     a, b = (node.ports for node in cluster_of(files).nodes.values())
@@ -116,7 +116,7 @@ def test_two_nodes_on_one_cable_are_in_one_subnet_whatever_other_links_they_have
 
 
 def history_of(*events):
-    """Run events on a pair with the usual timers, whose master is ``a``."""
+    """Run events on a pair with default timers, whose master is ``a``."""
     files = {name: compile_text(PAIR.format(priority), name).configuration for name, priority in (("a", 150), ("b", 100))}
     return run(cluster_of(files), events, 0)
 
@@ -135,7 +135,7 @@ def history_of(*events):
         (Trouble.CUT_IN, (1000.0, 1000.0), (0.0, 0.0)),
     ],
 )
-def test_what_a_trouble_of_the_master_costs(trouble, none_s, two_s):
+def test_outage_duration_for_each_fault_of_master(trouble, none_s, two_s):
     history = history_of(Event(100.0, trouble, "a", 1000.0, "eth0"))
     assert history.violation is None
     for masters, (least_s, most_s) in ((Masters.NONE, none_s), (Masters.TWO, two_s)):
@@ -144,14 +144,14 @@ def test_what_a_trouble_of_the_master_costs(trouble, none_s, two_s):
         assert any(spell.lasting for spell in spells) is (least_s > 900)
 
 
-# -- faults that are put in on purpose ----------------------------------------------------------------------------------
+# -- mutation tests -----------------------------------------------------------------------------------------------------
 
 
 def rewire(monkeypatch, state, symbol, action=lambda self, event, now: []):
     monkeypatch.setitem(VrrpMachine.TRANSITIONS, (state, symbol), Rule(action, tuple(State)))
 
 
-def test_a_master_that_was_paused_takes_the_clients_back_from_a_successor_that_has_died(monkeypatch):
+def test_resumed_master_updates_arp_caches_after_new_master_crashed(monkeypatch):
     events = Event(10.0, Trouble.PAUSE, "a", 60.0), Event(30.0, Trouble.CRASH, "b", 600.0)
     assert history_of(*events).violation is None
     rewire(monkeypatch, State.MASTER, Symbol.AWAY)
@@ -198,7 +198,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
-def test_a_fault_is_found_and_shrunk(fault, monkeypatch, capsys):
+def test_injected_bug_is_found_and_shrunk(fault, monkeypatch, capsys):
     fault(monkeypatch)
     seed, needed, history = first_violation(range(1000))
     with capsys.disabled():

@@ -1,6 +1,6 @@
-"""A recording is replayed with the same decisions, after any history: from the start of a node, and from a later moment on.
+"""After any scenario, replaying a recording gives the same decisions, both from the start and from a later segment.
 
-A counterexample is a seed: ``pytest tests/sim/test_recorder.py -k 17`` runs the histories of that one.
+To repeat a counterexample such as seed 17, run ``pytest tests/sim/test_recorder.py -k 17``.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from tests.sim.random_configurations import configuration
 from tests.sim.scenario_model import SETTLED_S, Run, step
 
 LATER = range(sized(20, 1500))
-"""Always the same ones: one in some thousands differs, by a timer that has kept its rhythm for longer than the recording."""
+"""Fixed seeds: one in several thousand differs, because a timer's phase was set before the recording started."""
 FORGOTTEN_S = 90.0
-"""After so long a successor is where the node was."""
+"""Time after which an engine restored from a snapshot has converged with the original."""
 
 
 def live(run: Run, draw: random.Random) -> None:
@@ -36,7 +36,7 @@ def live(run: Run, draw: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", seeds(40, 3000))
-def test_a_director_decides_the_same_again(seed: int) -> None:
+def test_vrrp_replay_gives_same_decisions(seed: int) -> None:
     draw = random.Random(seed)
     run = Run(configuration(draw))
     live(run, draw)
@@ -46,7 +46,7 @@ def test_a_director_decides_the_same_again(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", LATER)
-def test_a_director_decides_the_same_from_a_later_moment_on(seed: int) -> None:
+def test_vrrp_replay_of_later_segment_gives_same_decisions(seed: int) -> None:
     draw = random.Random(seed)
     run = Run(configuration(draw))
     live(run, draw)
@@ -60,7 +60,7 @@ def test_a_director_decides_the_same_from_a_later_moment_on(seed: int) -> None:
 
 
 class Servers:
-    """A balancer whose servers, and whose file, change."""
+    """A balancer with random server failures and reloads."""
 
     def __init__(self, seed: int) -> None:
         self.draw = random.Random(seed)
@@ -73,7 +73,7 @@ class Servers:
         for _ in range(self.draw.randrange(1, 9)):
             if self.draw.random() < 0.5:
                 self.present = services.edited(self.draw, self.present)
-                self.host.plan(self.present)  # which draws numbers too
+                self.host.plan(self.present)  # planning consumes random numbers too
                 self.host.configure(self.present)
             else:
                 self.alive ^= {(self.draw.choice(services.SERVERS).address, self.draw.choice((80, 8080)))}
@@ -82,7 +82,7 @@ class Servers:
 
 
 @pytest.mark.parametrize("seed", seeds(40, 3000))
-def test_a_balancer_decides_the_same_again(seed: int) -> None:
+def test_balancer_replay_gives_same_decisions(seed: int) -> None:
     servers = Servers(seed)
     servers.live()
     told = decisions(segments(balancer=servers.host.recording), ServerChanged, QuorumChanged)
@@ -90,7 +90,7 @@ def test_a_balancer_decides_the_same_again(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", LATER)
-def test_a_balancer_decides_the_same_from_a_later_moment_on(seed: int) -> None:
+def test_balancer_replay_of_later_segment_gives_same_decisions(seed: int) -> None:
     servers = Servers(seed)
     servers.live()
     begun = servers.host.now
@@ -102,44 +102,44 @@ def test_a_balancer_decides_the_same_from_a_later_moment_on(seed: int) -> None:
     decisions(later)
 
 
-# -- the judge notices ----------------------------------------------------------------------------------------------------
+# -- mutation tests -------------------------------------------------------------------------------------------------------
 
 
 def without_timers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Calls of timers are not noted."""
+    """Timer calls are not recorded."""
     present = Recorder._note_call
     monkeypatch.setattr(Recorder, "_note_call", lambda self, *call, **how: present(self, *call, **how) if call[0] else None)
 
 
 def without_second_failures(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A result counts as known while a check is being tried again."""
+    """A repeated result is not recorded while a check is being retried."""
     monkeypatch.setattr(balancer, "_repeats", lambda machine, result: machine.last == result)
 
 
 def without_sockets(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A successor gets no answer when it asks for a socket."""
+    """The restored engine gets no reply when it opens a socket."""
     monkeypatch.setattr("relevo.node.recorder.replay_vrrp.assume_success", lambda director, effects, now: effects)
 
 
 def without_quorums(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The state at the beginning of a segment does not say which services have no quorum."""
+    """The snapshot at the start of a segment omits the services without quorum."""
     present = balancer.snapshot
     monkeypatch.setattr(balancer, "snapshot", lambda *told: msgspec.structs.replace(present(*told), without_quorum=frozenset()))
 
 
 @pytest.mark.parametrize(
-    ("fault", "judge"),
+    ("fault", "check"),
     [
-        (without_timers, test_a_director_decides_the_same_again),
-        (without_second_failures, test_a_balancer_decides_the_same_again),
-        (without_sockets, test_a_director_decides_the_same_from_a_later_moment_on),
-        (without_quorums, test_a_balancer_decides_the_same_from_a_later_moment_on),
+        (without_timers, test_vrrp_replay_gives_same_decisions),
+        (without_second_failures, test_balancer_replay_gives_same_decisions),
+        (without_sockets, test_vrrp_replay_of_later_segment_gives_same_decisions),
+        (without_quorums, test_balancer_replay_of_later_segment_gives_same_decisions),
     ],
 )
-def test_a_fault_of_the_recorder_is_found(
-    fault: Callable[[pytest.MonkeyPatch], None], judge: Callable[[int], None], monkeypatch: pytest.MonkeyPatch
+def test_injected_recorder_bug_is_found(
+    fault: Callable[[pytest.MonkeyPatch], None], check: Callable[[int], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fault(monkeypatch)
     with pytest.raises(AssertionError):
         for seed in range(300):
-            judge(seed)
+            check(seed)

@@ -1,7 +1,6 @@
-"""Confluence: after any history, once the director has settled, its state is that of a fresh start.
+"""After any scenario, a settled VRRP engine has the same state as after a fresh start.
 
-A counterexample is a seed: ``RELEVO_SEED=n pytest tests/sim/test_reload_equals_restart.py`` runs that history alone, and prints
-it.
+To repeat and print a counterexample, run ``RELEVO_SEED=n pytest tests/sim/test_reload_equals_restart.py``.
 """
 
 import os
@@ -19,12 +18,12 @@ MAX_STEPS = 7
 
 
 def differing(outcome, expected):
-    """Name what differs."""
+    """Describe the differences between two outcomes."""
     return "; ".join(f"{key}: {outcome[key]} is not {expected[key]}" for key in outcome if outcome[key] != expected[key])
 
 
 def history(seed):
-    """Run one history; return what happened, or raise AssertionError with it."""
+    """Run one scenario and return its timeline; on failure, raise ``AssertionError`` with the timeline."""
     draw = random.Random(seed)
     run = Run(configuration(draw))
     story = [(0.0, run.configuration)]
@@ -38,7 +37,7 @@ def history(seed):
             if run.configuration is not former:
                 story.append((run.simulation.now, run.configuration))
             run.check_operations()
-            assert run.own_addresses() == run.own, "an address that is not ours was taken along"
+            assert run.own_addresses() == run.own, "a local address was removed"
         run.firewall(False)
         run.refuse(False)
         run.plane(True)
@@ -54,7 +53,7 @@ def history(seed):
         assert run.outcome()["addresses"] == {
             a for a in fresh.outcome()["addresses"] if (a[0], a[1]) in run.own or a[0] == "away"
         }, "after the stop"
-        assert run.own_addresses() == run.own, "an address that is not ours was taken along by the stop"
+        assert run.own_addresses() == run.own, "the stop removed a local address"
         assert not run.outcome()["links"], "a macvlan is left after the stop"
         assert not run.outcome()["routes"], "a route is left after the stop"
     except Exception as error:
@@ -64,13 +63,13 @@ def history(seed):
 
 if "RELEVO_SEED" in os.environ:
 
-    def test_one_history(capsys):
+    def test_single_scenario(capsys):
         with capsys.disabled():
             print(history(int(os.environ["RELEVO_SEED"])))  # noqa: T201
 
 else:
 
     @pytest.mark.parametrize("part", range(PARTS))
-    def test_every_history_ends_where_a_fresh_start_would(part):
+    def test_state_after_any_scenario_equals_fresh_start(part):
         for seed in SEEDS[part::PARTS]:
             history(seed)

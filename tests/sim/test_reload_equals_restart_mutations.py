@@ -1,4 +1,4 @@
-"""The property can fail: it finds each root cause of a former fault that is put back."""
+"""Mutation tests: the "reload equals restart" property detects each known bug when it is reintroduced."""
 
 from collections import defaultdict
 
@@ -17,7 +17,7 @@ MAX_HISTORIES = 3000
 
 
 def former_members_count(monkeypatch):
-    """A sync group remembers the faults of members that a reload took out (keepalived #1532, #2685)."""
+    """A sync group keeps the faults of members that a reload removed (keepalived #1532, #2685)."""
     present = Groups.failed
     remembered = defaultdict(set)
 
@@ -34,12 +34,12 @@ def former_members_count(monkeypatch):
 
 
 def members_that_join_are_not_ordered(monkeypatch):
-    """A member that is added to a master group waits for a silence that never comes (keepalived #2715, #285)."""
+    """A member that is added to a master group waits for a timeout that never occurs (keepalived #2715, #285)."""
     monkeypatch.setattr(VirtualRouters, "unite", lambda self, group, now: [])
 
 
 def addresses_are_compared_as_text(monkeypatch):
-    """Device, label, prefix length and broadcast address of an address are not looked at (keepalived #2383, #384)."""
+    """The device, label, prefix length and broadcast address of a VIP are ignored (keepalived #2383, #384)."""
 
     def by_text(wanted, world, ours, declared):
         present = {each.set.address for each in world.addresses}
@@ -53,7 +53,7 @@ def addresses_are_compared_as_text(monkeypatch):
 
 
 def a_changed_pool_is_a_new_pool(monkeypatch):
-    """Any edit of a service forgets its hysteresis (dpvs #945, keepalived #33)."""
+    """Any edit of a service resets its hysteresis state (dpvs #945, keepalived #33)."""
 
     def anew(self, service, failing, now, weights):
         down = [(at, name, why) for at, names in failing.items() for name, why in names.items()]
@@ -64,7 +64,7 @@ def a_changed_pool_is_a_new_pool(monkeypatch):
 
 
 def a_changed_check_is_a_new_check(monkeypatch):
-    """A check that is edited while its server is down puts the server back (keepalived #1163, #608, #2318)."""
+    """Editing a check while its server is down puts the server back in service (keepalived #1163, #608, #2318)."""
     keep = checks.Checks._keep
 
     def anew(self, runner, server, check, now, turns):
@@ -79,7 +79,7 @@ def a_changed_check_is_a_new_check(monkeypatch):
 
 
 def a_resumed_master_waits_without_addresses(monkeypatch):
-    """A director that replaces a dead one removes the addresses, and sets them again when its socket is open."""
+    """A restarted VRRP process removes the VIPs, and adds them again once its socket is open."""
     monkeypatch.setattr(VirtualRouters, "has_addresses", lambda self, router: router.machine.has_addresses)
 
 
@@ -94,15 +94,15 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.__name__)
-def test_a_root_cause_that_comes_back_is_found(fault, monkeypatch, capsys):
+def test_reintroduced_bug_is_found(fault, monkeypatch, capsys):
     fault(monkeypatch)
     for seed in range(MAX_HISTORIES):
         try:
             FAULTS[fault].history(seed)
         except AssertionError as error:
-            # A history reports every exception so: a stand-in that no longer fits the code would count as found.
+            # A scenario wraps every exception, so a mutation that no longer fits the code would otherwise pass as found.
             assert isinstance(error.__cause__, AssertionError), error
             with capsys.disabled():
-                print(f" found after {seed + 1} histories ", end="")  # noqa: T201
+                print(f" found after {seed + 1} scenarios ", end="")  # noqa: T201
             return
-    pytest.fail(f"{fault.__name__}: not found in {MAX_HISTORIES} histories")
+    pytest.fail(f"{fault.__name__}: not found in {MAX_HISTORIES} scenarios")

@@ -1,4 +1,4 @@
-"""Several directors on a simulated segment: who is master, and for how long there are two or none."""
+"""Several nodes on a simulated segment: which one is master, and how long there are two masters or none."""
 
 import pytest
 from hypothesis import given, settings
@@ -15,7 +15,7 @@ VIP = VirtualAddress(address="10.0.0.240", prefix_length=24)
 
 
 class Cluster:
-    """Directors of these priorities on one segment, with one virtual router."""
+    """Nodes with these priorities on one segment, with one virtual router."""
 
     def __init__(self, priorities, seed=0, loss=0.0, **changes):
         self.simulation = Simulation(seed)
@@ -40,7 +40,7 @@ class Cluster:
             self.hosts.append(host)
 
     def at(self, time, number, what):
-        """Let a director ``start``, ``stop``, ``crash``, or its link go ``down`` or ``up`` at a time."""
+        """Schedule a node's ``start``, ``stop`` or ``crash``, or a link change (``down``, ``up``)."""
         self.simulation.at(time, lambda: self._do(number, what))
 
     def run(self, until):
@@ -63,13 +63,13 @@ class Cluster:
         return [number for number in range(len(self.hosts)) if self.state(number) is State.MASTER]
 
     def answering(self):
-        """Directors that have the virtual address on their interface, and are there."""
+        """Return the running nodes that have the VIP on their interface."""
         return [h for h in self.hosts if h.director and any(a.set.address == VIP.address for a in h.kernel.addresses)]
 
     def stretches(self, of):
-        """Lengths of the stretches of history during which ``of(masters)`` held and who was able did not change.
+        """Return the durations of the periods in which ``of(masters)`` was true and the eligible nodes did not change.
 
-        A router that starts or recovers waits anew, even if it ended or failed in the same instant.
+        A router that starts or recovers restarts its timer, even if it stopped or failed at the same instant.
         """
         lengths, since, former = [], None, None
         for time, masters, able in [*self.history, (self.simulation.now, None, None)]:
@@ -89,7 +89,7 @@ class Cluster:
                     host.start(Configuration(vrrp_instances=(self.instances[number],)))
             case "crash":
                 host.crash()
-                host.kernel.remove(SetAddress(1, VIP.address, 24))  # its machine is gone with its addresses
+                host.kernel.remove(SetAddress(1, VIP.address, 24))  # a host crash removes its addresses
             case "stop":
                 host.stop()
             case "down" | "up":
@@ -99,7 +99,7 @@ class Cluster:
 
 
 def bounds(cluster):
-    """Longest time with two masters, and longest time without one, on a segment that loses nothing."""
+    """Return the longest allowed times with two masters and with none, on a segment without packet loss."""
     interval = cluster.instances[0].advert_interval_s
     skew = (256 - min(i.priority for i in cluster.instances)) / 256 * max(1.0, interval)
     return interval + skew + 3 * LATENCY_S, 3 * interval + 1 + skew + 3 * LATENCY_S
@@ -120,14 +120,14 @@ def assert_within_bounds(cluster):
 
 @pytest.mark.parametrize("version", [2, 3])
 @pytest.mark.parametrize(("priorities", "winner"), [((100, 150), 1), ((150, 100, 50), 0), ((100, 100, 100), 2), ((100, 255), 1)])
-def test_the_best_of_a_segment_becomes_its_only_master(priorities, winner, version):
+def test_highest_priority_node_becomes_only_master(priorities, winner, version):
     cluster = started(priorities, version=version).run(10.0)
     assert cluster.masters() == [winner]
     assert cluster.answering() == [cluster.hosts[winner]]
     assert_within_bounds(cluster)
 
 
-def test_a_crash_is_noticed_after_the_master_down_time():
+def test_crash_is_detected_after_master_down_time():
     cluster = started((150, 100)).run(10.0)
     cluster.at(10.5, 0, "crash")
     assert cluster.run(12.5).masters() == []
@@ -135,13 +135,13 @@ def test_a_crash_is_noticed_after_the_master_down_time():
     assert_within_bounds(cluster)
 
 
-def test_a_master_that_stops_is_succeeded_after_the_skew():
+def test_graceful_stop_fails_over_after_skew_time():
     cluster = started((150, 100)).run(10.0)
     cluster.at(10.2, 0, "stop")
     assert cluster.run(10.2 + 156 / 256 + 2 * LATENCY_S).masters() == [1]
 
 
-def test_a_master_whose_link_goes_down_is_succeeded_after_the_master_down_time():
+def test_link_failure_fails_over_after_master_down_time():
     cluster = started((150, 100)).run(10.0)
     cluster.at(10.2, 0, "down")
     assert cluster.run(10.3).state(0) is State.FAULT
@@ -149,7 +149,7 @@ def test_a_master_whose_link_goes_down_is_succeeded_after_the_master_down_time()
     assert cluster.answering() == [cluster.hosts[1]]
 
 
-def test_the_addresses_are_always_on_a_node_while_a_master_leaves():
+def test_vip_is_always_on_a_node_during_graceful_stop():
     cluster = started((150, 100)).run(10.0)
     cluster.at(10.2, 0, "stop")
     for step in range(1, 2000):
@@ -159,7 +159,7 @@ def test_the_addresses_are_always_on_a_node_while_a_master_leaves():
 
 
 @pytest.mark.parametrize("version", [2, 3])
-def test_a_leaving_master_whose_kernel_still_uses_the_address_is_no_rival(version):
+def test_arp_from_leaving_master_is_not_an_address_conflict(version):
     cluster = started((150, 100), version=version).run(10.0)
     leaving, successor = cluster.hosts
     cluster.at(10.2, 0, "stop")
@@ -173,7 +173,7 @@ def test_a_leaving_master_whose_kernel_still_uses_the_address_is_no_rival(versio
 
 
 @pytest.mark.parametrize(("preempt", "winner"), [(True, 0), (False, 1)])
-def test_a_higher_router_that_returns_preempts_unless_nopreempt_is_set(preempt, winner):
+def test_returning_higher_priority_node_preempts_unless_nopreempt(preempt, winner):
     cluster = started((150, 100), preempt=preempt)
     cluster.at(8.0, 0, "crash")
     cluster.at(20.0, 0, "start")
@@ -181,7 +181,7 @@ def test_a_higher_router_that_returns_preempts_unless_nopreempt_is_set(preempt, 
     assert_within_bounds(cluster)
 
 
-def test_two_masters_of_a_healed_segment_settle_within_an_interval_and_the_skew():
+def test_split_brain_ends_within_interval_plus_skew_after_partition_heals():
     cluster = started((150, 100, 90)).run(10.0)
     cluster.lan.cut = {"n1"}
     assert cluster.run(20.0).masters() == [0, 1]
@@ -192,8 +192,8 @@ def test_two_masters_of_a_healed_segment_settle_within_an_interval_and_the_skew(
 
 @settings(max_examples=60)
 @given(st.floats(5.0, 30.0), st.floats(4.0, 30.0), st.sampled_from((0, 1)), st.sampled_from((2, 3)))
-def test_the_neighbours_know_the_only_master_after_there_were_two(at, lasts, which, version):
-    """Whose advert comes first decides whether the master that stays learns that there were two."""
+def test_arp_caches_point_to_master_after_split_brain(at, lasts, which, version):
+    """The order of the adverts determines whether the remaining master detects the split brain."""
     cluster = started((150, 100, 90), version=version).run(at)
     cluster.lan.deaf = {f"n{which}"}
     assert len(cluster.run(at + lasts).masters()) == 2
@@ -204,8 +204,8 @@ def test_the_neighbours_know_the_only_master_after_there_were_two(at, lasts, whi
 
 
 @pytest.mark.parametrize(("link", "left"), [("eth0", True), ("lo", False)])
-def test_an_address_on_the_loopback_was_not_left_by_a_master(link, left):
-    """A director that is a real server has the virtual address there."""
+def test_vip_on_loopback_is_not_treated_as_leftover(link, left):
+    """A director that is also a real server has the VIP on its loopback interface."""
     cluster = Cluster((150, 100))
     kernel = cluster.hosts[1].kernel
     index = kernel.links[link].index if link in kernel.links else kernel.add_link(link).index
@@ -217,13 +217,13 @@ def test_an_address_on_the_loopback_was_not_left_by_a_master(link, left):
 
 @settings(max_examples=40)
 @given(st.floats(5.0, 20.0), st.floats(4.0, 10.0), st.sampled_from(("crash", "fault")))
-def test_the_neighbours_know_the_master_that_was_cut_off_after_its_successor_failed(at, lasts, how):
+def test_arp_caches_point_to_isolated_master_after_new_master_fails(at, lasts, how):
     cluster = started((150, 100)).run(at)
     cluster.lan.cut = {"n0"}
     assert len(cluster.run(at + lasts).masters()) == 2
     host, own = cluster.hosts[1], SetAddress(1, "10.0.0.2", 24)
     if how == "crash":
-        host.crash()  # a new daemon finds the address
+        host.crash()  # the new daemon finds the VIP
     else:
         host.kernel.remove(own)
         host.observe()
@@ -247,7 +247,7 @@ PRIORITIES = st.lists(st.integers(1, 254), min_size=2, max_size=3)
 
 @settings(max_examples=120)
 @given(PRIORITIES, EVENTS, st.sampled_from((2, 3)), st.sampled_from((1.0, 3.0)), st.booleans())
-def test_a_segment_that_loses_nothing_has_one_master_within_the_bounds(priorities, events, version, interval, preempt):
+def test_lossless_segment_has_one_master_within_limits(priorities, events, version, interval, preempt):
     cluster = started(priorities, version=version, advert_interval_s=interval, preempt=preempt)
     for time, number, what in events:
         if number < len(priorities):
@@ -264,7 +264,7 @@ def test_a_segment_that_loses_nothing_has_one_master_within_the_bounds(prioritie
 
 @settings(max_examples=60)
 @given(PRIORITIES, st.integers(0, 2**32), st.floats(0.0, 0.6), st.sampled_from((2, 3)))
-def test_a_lossy_segment_has_one_master_again_soon_after_it_loses_nothing(priorities, seed, loss, version):
+def test_lossy_segment_has_one_master_soon_after_loss_ends(priorities, seed, loss, version):
     cluster = started(priorities, seed=seed, loss=loss, version=version).run(60.0)
     two, none = bounds(cluster)
     assert max(cluster.stretches(lambda masters: masters == 0), default=0.0) <= none
@@ -293,7 +293,7 @@ KINDS = {
 
 
 @pytest.mark.parametrize("changes", KINDS.values(), ids=KINDS)
-def test_adverts_of_every_kind_carry_a_cluster_through_crash_return_split_and_stop(changes):
+def test_every_advert_transport_handles_crash_restart_partition_and_stop(changes):
     cluster = Cluster((100, 150), **changes)
     cluster.at(0.0, 0, "start")
     cluster.at(5.0, 1, "start")

@@ -1,4 +1,4 @@
-"""The lab's client reads answers whole, however they arrive."""
+"""The lab's client reads complete responses, however they are segmented."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from relevo.model import Endpoint
 
 
 def send_in_pieces(sock: socket.socket, pieces: list[bytes]) -> None:
-    """Send each piece when the other end has read the one before."""
+    """Send each piece after the peer has read the previous one."""
     for piece in pieces:
         sock.sendall(piece)
         while struct.unpack("i", ioctl(sock, TIOCOUTQ, bytes(4)))[0]:
@@ -31,7 +31,7 @@ def send_in_pieces(sock: socket.socket, pieces: list[bytes]) -> None:
     ],
     ids=["http", "smtp"],
 )
-def test_a_server_that_answers_in_pieces_has_its_whole_name(port: int, pieces: list[bytes]) -> None:
+def test_server_name_is_read_from_segmented_response(port: int, pieces: list[bytes]) -> None:
     ours, theirs = socket.socketpair()
     ours.settimeout(10)
     with ours, theirs:

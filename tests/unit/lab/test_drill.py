@@ -1,4 +1,4 @@
-"""The drill on a small cluster of loopback addresses, at a fraction of its pauses: its steps pass, and fail where they must."""
+"""The drill on a small loopback cluster with shortened waits: its steps pass on a healthy cluster and detect failures."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ FILE = """
         lb_algo wrr
         delay_loop 0.1
         connect_timeout 1
-        retry 0  # an error here, which is mailed as a problem
+        retry 0  # an error here, which is emailed as a problem
         sorry_server 127.0.43.2 80
         real_server 127.0.43.4 80 {
             weight 2
@@ -78,13 +78,13 @@ def drilled(folder: Path, *texts: str) -> Iterator[Drill]:
 
 
 @pytest.fixture(autouse=True)
-def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     def run_here(_: str, words: list[str]) -> None:
         os.closerange(3, 1 << 16)
-        sys.argv, sys.stdout, sys.stderr = words[2:], open(1, "w"), open(2, "w", buffering=1)  # noqa: SIM115 - to its end
+        sys.argv, sys.stdout, sys.stderr = words[2:], open(1, "w"), open(2, "w", buffering=1)  # noqa: SIM115 - open until the process exits
         main()
 
-    monkeypatch.setattr(os, "execv", run_here)  # another Python would take a second
+    monkeypatch.setattr(os, "execv", run_here)  # starting another interpreter would take a second
     monkeypatch.setattr(servers, "nginx", lambda: None)
     monkeypatch.setattr(context, "POLL_S", 0.02)
     monkeypatch.setattr(balance, "REQUESTS", 30)
@@ -92,16 +92,19 @@ def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 5)))
 
 
-def test_every_step_about_servers_passes_and_each_notices_what_it_is_for(tmp_path: Path) -> None:
+def test_server_steps_pass_and_detect_injected_failures(tmp_path: Path) -> None:
     with drilled(tmp_path, FILE % 100) as steps:
         outcomes = {outcome.name: outcome for outcome in steps.run()}
         assert [outcome for outcome in outcomes.values() if not outcome.passed] == []
-        assert (len(outcomes), outcomes["web: 30 requests by weight"].measured) == (10, "web-4 20, web-5 10 (wrr)")
-        assert "Entering MASTER state" in outcomes["every mail arrived, once and in order"].detail
+        measured = outcomes["web: balance 30 requests by weight"].measured
+        assert (len(outcomes), measured) == (10, "requests per server: web-4 20, web-5 10 (wrr)")
+        assert "Entering MASTER state" in outcomes["check the email alerts"].detail
 
         (director,), (service,) = steps.context.files.directors, steps.context.files.services
         ask(steps.cluster.run_dir(director), schema.Server("127.0.43.100:8080", "127.0.43.5:8080", ServerMode.WEIGHT, 2))
-        steps.context.wait("it weighs", lambda: steps.context.everywhere(service, lambda pool: pool.live_weight == 4), 5)
+        steps.context.wait(
+            "the weight is applied", lambda: steps.context.everywhere(service, lambda pool: pool.live_weight == 4), 5
+        )
         steps.context.expected.mails[director.name].insert(0, Counter(["one"]))
         steps.context.expected.mails[director.name].pop()
         steps.cluster.log_file(director).write_text("")
@@ -133,27 +136,27 @@ WEB = "virtual_server 127.0.43.100 80"
         (f"{WEB} {{\nprotocol UDP\nreal_server 127.0.43.4 80 {{ }}\n}}\n{WEB}", PAIR),
         ("virtual_server_group shop {\n127.0.43.100 80\n}\nvirtual_server group shop", PAIR),
     ],
-    ids=["no weight", "a long round", "two ports of one machine", "UDP at the same port", "a group"],
+    ids=["weight 0", "long wrr round", "two ports on one host", "UDP on the same port", "virtual server group"],
 )
-def test_a_service_that_is_well_passes(tmp_path: Path, head: str, real_servers: str) -> None:
+def test_healthy_service_passes(tmp_path: Path, head: str, real_servers: str) -> None:
     mail = FILE.partition("vrrp_instance")[0]
     with drilled(tmp_path, f"{mail}{head} {{\nprotocol TCP\nlb_algo wrr\ndelay_loop 0.1\n{real_servers}}}\n") as steps:
         assert failures(steps) == []
 
 
-def test_of_two_active_directors_the_first_fails_and_returns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_active_active_pair_fails_over_and_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failover, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 2)))
     second = "vrrp_instance W {\ninterface eth0\nversion 3\nvirtual_router_id 2\npriority %d\nadvert_int 0.1\nsmtp_alert\n"
     text = FILE + second + "virtual_ipaddress { 127.0.43.101 }\n}\n"
     with drilled(tmp_path, text % (150, 100), text % (100, 150)) as steps:
-        assert steps.start.everything().endswith("not drilled, as another director is preferred: W")
+        assert steps.start.everything().endswith("not tested because another director is preferred: W")
         assert steps.start.address_on_master().startswith("127.0.43.100 on director-1")
-        assert steps.failover.master_stops().startswith("director-2 answers")
+        assert steps.failover.master_stops().startswith("director-2 is master; outage ")
         assert steps.failover.master_returns().startswith("director-1 is master")
         steps.records.mails()
 
 
-def test_what_is_expected_follows_from_the_files(tmp_path: Path) -> None:
+def test_expectations_are_derived_from_configuration(tmp_path: Path) -> None:
     text = FILE.replace("retry 0", "retry 2\ndelay_before_retry 3").replace(
         "wrr", "wrr\nquorum 2\nsmtp_alert\npersistence_timeout 9"
     )
@@ -170,27 +173,26 @@ def test_what_is_expected_follows_from_the_files(tmp_path: Path) -> None:
         assert (running.master(), running.snapshots(), running.everywhere(service, bool)) == (None, {}, False)
         names = [name for name, _ in steps.steps()]
         assert (
-            names.index("web: a client keeps its server")
-            < names.index("web: persistence expires")
-            < names.index("the master crashes")
+            names.index("web: check persistence")
+            < names.index("web: wait for persistence to expire")
+            < names.index("crash the master")
         )
 
 
-def test_a_takeover_is_measured_with_its_gap_and_the_connections_that_it_costs(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_takeover_reports_outage_and_lost_connections(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failover, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 2)))
     with drilled(tmp_path, FILE % 100, FILE % 150) as steps:
         steps.start.everything()
         assert steps.start.address_on_master().startswith("127.0.43.100 on director-2")
         measured = steps.failover.master_crashes()
-        assert (measured.startswith("director-1 answers"), measured.endswith("20 of 20 held connections lost")) == (True, True)
+        assert measured.startswith("director-1 is master; outage ")
+        assert measured.endswith("20 of 20 open connections lost")
         with pytest.raises(StepFailed):
             steps.start.address_on_master()
 
 
 @pytest.mark.parametrize("line", ["nopreempt", pytest.param("preempt_delay 5", marks=pytest.mark.full)])
-def test_a_master_that_is_told_not_to_take_over_at_once_passes(tmp_path: Path, line: str) -> None:
+def test_master_with_nopreempt_or_preempt_delay_passes(tmp_path: Path, line: str) -> None:
     text = FILE.replace("smtp_alert", f"smtp_alert\n{line}")
     with drilled(tmp_path, text % 100, text % 150) as steps:
         steps.start.everything()
@@ -200,11 +202,11 @@ def test_a_master_that_is_told_not_to_take_over_at_once_passes(tmp_path: Path, l
 
 
 @pytest.mark.parametrize(("answers", "gap_s"), [([], 10.0), ([4.0, 5.0, 9.0], 4.0), ([1.0, 2.0], 8.0), ([7.0, 9.0], 7.0)])
-def test_a_gap_may_be_at_the_beginning_or_last_to_the_end(answers: list[float], gap_s: float) -> None:
+def test_longest_gap_includes_start_and_end(answers: list[float], gap_s: float) -> None:
     assert client.Probes(0.1, begun_at=0.0, ended_at=10.0, answers=answers).longest_gap_s() == gap_s
 
 
-def test_a_pair_without_virtual_servers_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pair_without_virtual_servers_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failover, "time", SimpleNamespace(sleep=lambda seconds: time.sleep(seconds / 5)))
     text = FILE.partition("virtual_server")[0]
     with drilled(tmp_path, text % 150, text % 100) as steps:
@@ -214,18 +216,18 @@ def test_a_pair_without_virtual_servers_passes(tmp_path: Path, monkeypatch: pyte
 def test_steps_of_two_web_services_have_different_names(tmp_path: Path) -> None:
     text = FILE % 100 + f"virtual_server 127.0.43.100 81 {{\nprotocol TCP\n{PAIR}}}\n"
     with drilled(tmp_path, text) as steps:
-        names = [name for name, _ in steps.steps() if name.endswith("a server stops")]
-    assert names == ["web 127.0.43.100:80: a server stops", "web 127.0.43.100:81: a server stops"]
+        names = [name for name, _ in steps.steps() if name.endswith("stop one real server")]
+    assert names == ["web 127.0.43.100:80: stop one real server", "web 127.0.43.100:81: stop one real server"]
 
 
-def test_a_service_that_the_lab_cannot_serve_is_named_and_fails_no_step(tmp_path: Path) -> None:
+def test_unsupported_service_is_reported_and_fails_no_step(tmp_path: Path) -> None:
     secure = real_server("127.0.43.6 443", 1).replace("TCP_CHECK { retry 0 }", "SSL_GET {\nretry 0\nurl {\npath /\n}\n}")
     others = {"127.0.43.100 443": secure, "fwmark 7": PAIR + real_server("127.0.43.7", 1)}
     text = "".join(f"virtual_server {head} {{\nprotocol TCP\ndelay_loop 0.1\n{body}}}\n" for head, body in others.items())
     with drilled(tmp_path, FILE % 100 + text) as steps:
         outcomes = list(steps.run())
     assert [outcome for outcome in outcomes if not outcome.passed] == []
-    assert outcomes[0].measured.split("; not drilled, as ")[1:] == [
-        "the lab's servers have no TLS for SSL_GET: [127.0.43.100]:tcp:443",
-        "no firewall marks the lab's packets: FWM 7",
+    assert outcomes[0].measured.split("; not tested because ")[1:] == [
+        "the lab's servers do not support TLS for SSL_GET: [127.0.43.100]:tcp:443",
+        "the lab does not set firewall marks: FWM 7",
     ]

@@ -1,4 +1,4 @@
-"""The processes of the lab."""
+"""Process management in the lab."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from relevo.lab.processes import Processes
 from relevo.lab.topology import Host
 
 
-def test_a_process_is_not_forgotten_when_another_takes_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    processes = Processes(Loopback("as asked"))
+def test_starting_process_with_duplicate_key_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    processes = Processes(Loopback("a test"))
     monkeypatch.setattr(processes, "running", lambda key: key == "web")
-    with pytest.raises(LabError, match="web runs already"):
+    with pytest.raises(LabError, match="cannot start web: it is already running"):
         processes._start("web", Host("client", "127.0.6.250"), partial(os._exit, 0))
 
 
-def test_a_process_that_has_no_session_yet_is_ended_too() -> None:
-    processes = Processes(Loopback("as asked"))
+def test_process_without_session_yet_is_killed() -> None:
+    processes = Processes(Loopback("a test"))
     pid = os.fork()
     if not pid:
         signal.alarm(20)
@@ -31,4 +31,4 @@ def test_a_process_that_has_no_session_yet_is_ended_too() -> None:
     processes._processes["late"] = pid
     begun = time.monotonic()
     processes.end("late", signal.SIGKILL)
-    assert time.monotonic() - begun < 10, "it ended by itself"
+    assert time.monotonic() - begun < 10, "the process exited on its alarm instead of being killed"

@@ -1,4 +1,4 @@
-"""``rewrite`` changes what a stage needs, and nothing else; ``plan`` derives the machines."""
+"""``rewrite`` changes only what a backend requires, and ``plan`` derives the hosts."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ def model(text: str) -> Configuration:
     return compile_text(text, "x.conf").configuration
 
 
-def test_no_changes_leave_the_text_alone() -> None:
+def test_empty_changes_keep_text() -> None:
     assert rewrite(MASTER.read_text(), Changes()) == MASTER.read_text()
 
 
-def test_the_loopback_stage_moves_addresses_and_ports_and_nothing_else() -> None:
+def test_loopback_backend_remaps_only_addresses_and_ports() -> None:
     text = MASTER.read_text()
     stage = Loopback("a test")
     topology = stage.build(plan([(str(MASTER), model(text))]))
@@ -45,7 +45,7 @@ def test_the_loopback_stage_moves_addresses_and_ports_and_nothing_else() -> None
         assert all(check.connect.port == server.endpoint.port for server in new.real_servers for check in server.checks)
 
 
-def test_the_loopback_stage_needs_no_interface_of_the_file() -> None:
+def test_loopback_backend_replaces_all_interface_names() -> None:
     text = "vrrp_instance V {\ninterface nowhere0\nvirtual_router_id 1\n"
     text += "track_interface { nowhere1 }\nvirtual_ipaddress { 10.0.0.1 }\n}\n"
     changed = rewrite(text, Changes(interface="lo"))
@@ -53,13 +53,13 @@ def test_the_loopback_stage_needs_no_interface_of_the_file() -> None:
     assert model(changed).vrrp_instances[0].interface == "lo"
 
 
-def test_a_speed_up_divides_check_intervals_and_persistence() -> None:
+def test_speed_up_divides_check_intervals_and_persistence() -> None:
     after = model(rewrite(MASTER.read_text(), Changes(speed_up=10)))
     assert [s.delay_loop_s for s in after.virtual_servers] == [3.0, 1.5]
     assert [s.persistence_timeout_s for s in after.virtual_servers] == [5, 5]
 
 
-def test_words_on_one_line_are_changed_and_comments_are_not() -> None:
+def test_one_line_blocks_are_changed_and_comments_are_not() -> None:
     text = "vrrp_instance V { interface eth0\nvirtual_router_id 1\nvirtual_ipaddress { 10.0.0.1/24 dev eth0 } # 10.0.0.1\n}\n"
     changed = rewrite(text, Changes(address=lambda a: "10.9.9.9", instance=("priority 77",)))
     assert "# 10.0.0.1" in changed
@@ -67,7 +67,7 @@ def test_words_on_one_line_are_changed_and_comments_are_not() -> None:
     assert (instance.addresses[0].address, instance.addresses[0].prefix_length, instance.priority) == ("10.9.9.9", 24, 77)
 
 
-def test_the_article_needs_five_servers_and_a_client() -> None:
+def test_two_node_nat_example_has_five_servers_and_a_client() -> None:
     files = [(str(MASTER), model(MASTER.read_text())), ("backup", model((EXAMPLES / "two-node-nat" / "backup.conf").read_text()))]
     topology = plan(files)
     assert sorted(h.name for h in topology.servers) == ["mail-6", "mail-7", "sorry-2", "web-4", "web-5"]
@@ -84,18 +84,18 @@ def test_the_article_needs_five_servers_and_a_client() -> None:
         ("virtual_server 2001:db8::1 80 {\nprotocol TCP\nreal_server 2001:db8::2 80 {\n}\n}\n", "IPv4"),
     ],
 )
-def test_a_cluster_that_the_lab_cannot_build_is_refused_with_the_reason(text: str, why: str) -> None:
+def test_unsupported_cluster_is_rejected_with_reason(text: str, why: str) -> None:
     with pytest.raises(LabError, match=why):
         plan([("x.conf", model(text))])
 
 
-def test_a_model_survives_json() -> None:
+def test_model_round_trips_through_json() -> None:
     configuration = model(MASTER.read_text())
     assert msgspec.json.decode(msgspec.json.encode(configuration), type=Configuration) == configuration
 
 
 @pytest.mark.parametrize("kind", ["DR", "TUN type gue port 6080"])
-def test_the_loopback_stage_keeps_planes_of_the_kernel_out_of_this_machine_s_network(kind: str) -> None:
+def test_loopback_backend_forces_proxy_data_plane(kind: str) -> None:
     text = "global_defs {\ndata_plane ebpf\n}\n"
     text += (
         "vrrp_instance V {\ninterface eth0\nvirtual_router_id 1\npreempt_when_synced 60\nvirtual_ipaddress { 10.0.0.1/24 }\n}\n"
@@ -118,7 +118,7 @@ def test_the_loopback_stage_keeps_planes_of_the_kernel_out_of_this_machine_s_net
         ("persistence_granularity 24", (6, 6, 36)),
     ],
 )
-def test_a_speed_up_divides_the_times_that_count_however_the_file_gives_them(lines: str, times_s: tuple[float, ...]) -> None:
+def test_speed_up_divides_explicit_and_default_times(lines: str, times_s: tuple[float, ...]) -> None:
     text = f"virtual_server 10.0.0.1 80 {{\nprotocol TCP\n{lines}\nreal_server 10.0.0.2 80 {{ TCP_CHECK {{ }} }}\n}}\n"
     (service,) = model(rewrite(text, Changes(speed_up=10))).virtual_servers
     timing = service.real_servers[0].checks[0].timing
@@ -126,7 +126,7 @@ def test_a_speed_up_divides_the_times_that_count_however_the_file_gives_them(lin
 
 
 @pytest.mark.parametrize("head", ["virtual_server fwmark 7", "virtual_server_group g {\nfwmark 7\n}\nvirtual_server group g"])
-def test_a_firewall_mark_keeps_its_number_and_brings_no_plane_of_the_kernel(head: str) -> None:
+def test_firewall_mark_is_kept_and_uses_proxy_data_plane(head: str) -> None:
     text = f"{head} {{\nprotocol TCP\nreal_server 10.0.0.2 80 {{\n}}\n}}\n"
     stage = Loopback("a test")
     topology = stage.build(plan([("x.conf", model(text))]))

@@ -1,4 +1,4 @@
-"""Nothing that a file names reaches beyond the lab, and the lab has a mail server for every file."""
+"""A sanitised configuration has no effects outside the lab, and every director gets an inbox."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def scripts_in(value: object) -> Iterator[Script]:
             yield from scripts_in(part)
 
 
-def test_every_keyword_that_names_a_program_a_file_or_a_url_is_thought_of() -> None:
+def test_every_keyword_with_program_file_or_url_is_classified() -> None:
     left_out = {f"{block}.{keyword}" for block, keywords in OUTWARD.items() for keyword in keywords.split()}
     naming = {
         f"{name}.{keyword.name}"
@@ -50,7 +50,7 @@ def test_every_keyword_that_names_a_program_a_file_or_a_url_is_thought_of() -> N
 
 
 @pytest.mark.parametrize("name", ["every-vrrp", "every-service", "every-process", "discovery"])
-def test_no_program_of_a_file_is_left_and_no_new_fault_is_made(name: str) -> None:
+def test_sanitising_removes_all_programs_and_adds_no_errors(name: str) -> None:
     text = (CORPUS / f"{name}.conf").read_text()
     before, after = compile_text(text, ""), compile_text(seal(text, own_network=True).text, "")
     assert list(scripts_in(before.configuration))
@@ -62,24 +62,24 @@ def test_no_program_of_a_file_is_left_and_no_new_fault_is_made(name: str) -> Non
 
 
 @pytest.mark.parametrize("webhook", ["https://chat.example/x", "file:/etc/relevo/chat"])
-def test_webhook_account_and_web_block_go_however_they_are_written(webhook: str) -> None:
+def test_webhook_smtp_settings_and_web_block_are_removed_in_any_layout(webhook: str) -> None:
     text = f"global_defs {{ webhook {webhook} }}\nglobal_defs\n{{\nsmtp_security tls\nrouter_id a }}\n"
     sealed = seal(text + "web\n{ socket /run/a.sock # }\n} vrrp_script web { script /bin/true }\n", own_network=True)
     assert sealed.left_out == {"webhook", "smtp_security", "web"}
     assert model(sealed.text) == model("global_defs { router_id a }\nvrrp_script web { script /bin/true }\n")
 
 
-def test_a_name_in_a_list_is_no_keyword() -> None:
+def test_list_entry_is_not_treated_as_keyword() -> None:
     text = "vrrp_instance V {\ntrack_script {\nweb\nnotify\n}\n}\n" + MASTER.read_text()
     assert seal(text, own_network=False).text == text
 
 
-def test_a_check_of_the_labs_server_stands_in_for_a_script() -> None:
+def test_misc_check_is_replaced_by_tcp_check() -> None:
     sealed = seal(SERVICE % 'MISC_CHECK {\nmisc_path "/bin/ask"\nmisc_dynamic\nretry 4\n}', own_network=True)
     assert model(sealed.text) == model(SERVICE % "TCP_CHECK { retry 4 }")
 
 
-def test_the_network_of_this_machine_is_left_alone_where_the_lab_shares_it() -> None:
+def test_network_settings_are_removed_without_namespace() -> None:
     text = "global_defs {\nlvs_flush\nlvs_sync_daemon eth7 V\n}\nstatic_routes {\n10.1.0.0/16 via 10.9.0.1\n}\n"
     text += "vrrp_instance V {\ninterface eth7\nvirtual_router_id 1\nuse_vmac\nvirtual_ipaddress { 10.9.0.125 dev eth7 }\n}\n"
     assert not seal(text, own_network=True).left_out
@@ -89,13 +89,13 @@ def test_the_network_of_this_machine_is_left_alone_where_the_lab_shares_it() -> 
     assert not re.search(r"eth7|10\.9\.", rewrite(sealed.text, stage.changes(topology, topology.directors[0])))
 
 
-def test_an_address_without_a_stand_in_is_refused_there() -> None:
-    with pytest.raises(LabError, match="would reach the real 2001:db8::5"):
+def test_ipv6_address_is_rejected_on_loopback_backend() -> None:
+    with pytest.raises(LabError, match=r"cannot use 2001:db8::5 on the loopback backend: .* would reach the real host"):
         seal(SERVICE % "TCP_CHECK { connect_ip 2001:db8::5 }", own_network=False)
 
 
 @pytest.mark.parametrize("server", ["localhost", "mail.corp.example.com 25", "10.9.0.25", "198.51.100.1", "2001:db8::25"])
-def test_mails_go_to_an_inbox_of_the_director_whichever_server_is_named(server: str) -> None:
+def test_emails_go_to_director_inbox_for_any_smtp_server(server: str) -> None:
     text, stage = f"global_defs {{\nsmtp_server {server}\n}}\n" + SERVICE % "", Loopback("a test")
     topology = stage.build(plan([("", model(text))]))
     (director,), (mail,) = topology.directors, topology.servers
@@ -104,7 +104,7 @@ def test_mails_go_to_an_inbox_of_the_director_whichever_server_is_named(server: 
     assert model(changed).global_defs.mail.server == Endpoint(director.address, 8025)
 
 
-def test_the_inbox_of_a_director_that_is_a_mail_server_has_another_port() -> None:
+def test_inbox_uses_another_port_if_director_is_a_mail_server() -> None:
     text = "global_defs {\nsmtp_server 127.0.0.1\n}\nvrrp_instance V {\ninterface eth0\nvirtual_router_id 1\n"
     text += "mcast_src_ip 10.9.0.25\nvirtual_ipaddress { 10.9.0.125 }\n}\n" + SERVICE % ""
     assert plan([("", model(text))]).directors[0].services == [Service("smtp", 25), Service("inbox", 2525)]

@@ -1,4 +1,4 @@
-"""The lab's servers answer with their names, to its client and through the relay for dashboards."""
+"""The lab's servers respond with their names, both to the client and through the dashboard relay."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def serving(kind: str, port: int, folder: Path) -> Iterator[None]:
 
 
 @pytest.mark.parametrize(("kind", "port", "with_nginx"), [("http", 8080, True), ("http", 8080, False), ("smtp", 8025, False)])
-def test_a_server_answers_holds_connections_and_is_missed(
+def test_server_responds_keeps_connections_and_its_stop_is_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, port: int, with_nginx: bool
 ) -> None:
     if not with_nginx:
@@ -59,7 +59,7 @@ def test_a_server_answers_holds_connections_and_is_missed(
         sock.close()
 
 
-def test_an_inbox_keeps_mails_with_their_envelopes(tmp_path: Path) -> None:
+def test_inbox_stores_emails_with_envelopes(tmp_path: Path) -> None:
     assert servers.inbox_records(tmp_path) == []
     with serving("inbox", 8025, tmp_path):
         until(lambda: CLIENT.who(Endpoint(HOST.address, 8025)))
@@ -70,7 +70,7 @@ def test_an_inbox_keeps_mails_with_their_envelopes(tmp_path: Path) -> None:
     assert mails == [("lb@lab", ["root@lab"], "one"), ("lb@lab", ["root@lab"], "two")]
 
 
-def test_a_datagram_comes_back_with_the_servers_name(tmp_path: Path) -> None:
+def test_udp_echo_includes_server_name(tmp_path: Path) -> None:
     def answer() -> bytes:
         with contextlib.suppress(OSError):
             sock.sendto(b"ping", (HOST.address, 8053))
@@ -82,7 +82,7 @@ def test_a_datagram_comes_back_with_the_servers_name(tmp_path: Path) -> None:
         assert until(answer) == b"server-4 ping"
 
 
-def test_a_browser_waits_for_a_dashboard_that_is_starting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dashboard_relay_waits_for_starting_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def browse() -> None:
         relays = dashboards.Dashboards(STAGE, [Host("other", "127.0.42.5"), HOST]).addresses
         assert relays["other"] != relays[HOST.name]
@@ -93,4 +93,4 @@ def test_a_browser_waits_for_a_dashboard_that_is_starting(tmp_path: Path, monkey
 
     monkeypatch.setattr(servers, "nginx", lambda: None)
     assert f"listen {HOST.address}\n" in dashboards.block(STAGE, HOST)
-    in_child(browse)  # the relays end with their process alone
+    in_child(browse)  # the relays stop only when their process exits

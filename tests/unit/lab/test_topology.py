@@ -1,4 +1,4 @@
-"""The machines that the lab derives from files, and what it makes of them."""
+"""The hosts that the lab derives from configuration files, and how the backends create them."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def small() -> Topology:
     return plan([("file", compile_text(text, "file", lambda *_: []).configuration)])
 
 
-def test_servers_get_what_their_way_of_forwarding_needs() -> None:
+def test_servers_are_set_up_for_their_forwarding_method() -> None:
     prepare_for_packets(topology := small())
     assert str(topology.lan) == "10.6.0.0/23"
     assert [(host.name, host.address, host.return_gateway, host.virtual) for host in topology.hosts()] == [
@@ -61,7 +61,7 @@ def test_servers_get_what_their_way_of_forwarding_needs() -> None:
     ]
 
 
-def test_on_loopback_addresses_machines_keep_their_last_number_where_it_is_free() -> None:
+def test_loopback_hosts_keep_last_octet_if_free() -> None:
     topology = Loopback("").build(small())
     assert [(host.address, host.services[0].port) for host in topology.servers] == [
         ("127.0.6.4", 8025),
@@ -72,7 +72,7 @@ def test_on_loopback_addresses_machines_keep_their_last_number_where_it_is_free(
         Loopback("").build(example("bgp-ecmp"))
 
 
-def test_directors_that_announce_routes_have_a_router_and_bird_takes_the_files_of_all(tmp_path: Path) -> None:
+def test_bgp_cluster_has_router_and_valid_bird_configurations(tmp_path: Path) -> None:
     topology = example("bgp-ecmp")
     assert topology.router is not None and topology.announced()
     assert [director.address for director in topology.directors] == list(topology.model.directors.addresses)
@@ -87,7 +87,7 @@ def test_directors_that_announce_routes_have_a_router_and_bird_takes_the_files_o
 
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("namespaces")
-def test_in_namespaces_machines_are_on_one_lan_until_a_link_is_cut(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_namespace_hosts_share_lan_until_link_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     def look() -> None:
         with closing(Namespaces()) as stage:
             topology = stage.build(small())
@@ -112,7 +112,7 @@ def test_in_namespaces_machines_are_on_one_lan_until_a_link_is_cut(monkeypatch: 
                 assert shell("sysctl -n net.ipv4.ip_forward") == "1\n"
 
     monkeypatch.setattr(registry, "choose", lambda _: registry.Choice("ebpf", "one that forwards packets"))
-    in_child(look)  # the stage gives its process mounts of its own for good
+    in_child(look)  # the backend permanently unshares the mount namespace
 
 
 def planned(lines: str) -> Topology:
@@ -120,11 +120,11 @@ def planned(lines: str) -> Topology:
 
 
 @pytest.mark.parametrize("lines", ["lb_kind DR", "lb_kind NAT\nsorry_server_lvs_method DR"])
-def test_a_sorry_server_with_direct_routing_has_the_virtual_address(lines: str) -> None:
+def test_dr_sorry_server_has_vip(lines: str) -> None:
     prepare_for_packets(topology := planned(f"sorry_server 10.6.0.2 80\n{lines}"))
     assert [(host.return_gateway, host.virtual) for host in topology.servers] == [("", ["10.6.0.100"])]
 
 
-def test_no_two_machines_have_one_name() -> None:
+def test_host_names_are_unique() -> None:
     topology = planned("real_server 10.6.0.4 80 { }\nreal_server 10.6.1.4 80 { }")
     assert [host.name for host in topology.servers] == ["web-4", "web-1.4"]
