@@ -1,12 +1,13 @@
-"""Measurements beside other programs. ``make bench`` runs them, and ``docs/reference/performance.md`` has their figures.
+"""Benchmarks against other programs. ``make bench`` runs them, and ``docs/reference/performance.md`` lists the results.
 
-What is compared runs on one machine, in one run, in turn, and the result is the ratio of the medians: on another machine, or on
-another day, both sides have other figures, and the ratio stays. ``bar`` is the ratio that a change must keep. Nothing fails by
-it; a person reads the table.
+The programs under comparison run alternately on one host, and the result is the ratio of their medians. Absolute figures vary
+between hosts and days, but the ratio is stable. The target is the ratio that a change must maintain. A missed target does not
+fail the run, so read the table.
 
-``measure`` has what all share, ``rig`` a client, a director and two servers, ``ways`` the paths between them.
+``measure`` has the shared helpers, ``rig`` builds a client, a director and two servers, and ``forwarding_paths`` sets up the
+paths between them.
 """
 
 import os
 
-os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # Python compiles a program once, and not at each start
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # allow cached bytecode, so that compilation is not measured at every start

@@ -1,7 +1,7 @@
-"""Floods of adverts, from one core of the client, beside real keepalived: false transitions, gap of a crash, CPU, log.
+"""Advert floods from one CPU core of the client, compared with keepalived: false transitions, failover time, CPU, log rate.
 
-Adverts come every 10 ms. A flood has one kind of adverts: of an unknown virtual router; with a wrong checksum; valid ones
-of lower priority. Senders are forged at random.
+The advert interval is 10 ms. Each flood consists of one kind of advert: an unknown VRID, a wrong checksum, or a valid advert with
+a lower priority. Source addresses are spoofed at random.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ SECONDS = 8.0
 
 
 def frames(kind: str) -> list[bytes]:
-    """Return Ethernet frames of a kind, each of another sender."""
+    """Return Ethernet frames with adverts of the given kind, from random source addresses."""
     made = []
-    chosen = random.Random(7)  # the same senders for both programs
+    chosen = random.Random(7)  # fixed seed: both programs get the same source addresses
     for _ in range(FRAMES):
         source = f"192.168.6.{chosen.randrange(2, 240)}"
         vrid, priority = (77, 200) if kind == "unknown" else (51, 1)
         payload = encode(Advert(3, vrid, priority, 0.01, ("192.168.6.240",)), source, GROUP)
         if kind == "invalid":
-            payload = payload[:6] + bytes((payload[6] ^ 0xFF, *payload[7:]))  # the checksum, from byte 6 on
+            payload = payload[:6] + bytes((payload[6] ^ 0xFF, *payload[7:]))  # corrupt the checksum, which starts at byte 6
         head = struct.pack(
             "!BBHHHBBH4s4s", 0x45, 0xC0, 20 + len(payload), 1, 0, 255, 112, 0, *map(socket.inet_aton, (source, GROUP))
         )
@@ -50,7 +50,7 @@ def frames(kind: str) -> list[bytes]:
 
 
 class Flood:
-    """A process on the client's machine that sends as fast as one core can."""
+    """A process on the client host that sends adverts as fast as one CPU core can."""
 
     def __init__(self, pair: Pair, kind: str) -> None:
         self.kind = kind
@@ -82,7 +82,7 @@ class Flood:
         os.close(writer)
 
     def end(self) -> int:
-        """End it; return the packets that it sent."""
+        """Stop the flood and return the number of packets sent."""
         if self._pid:
             os.kill(self._pid, signal.SIGTERM)
             os.waitpid(self._pid, 0)
@@ -92,7 +92,7 @@ class Flood:
 
 
 def director_cpu_s(cluster: Cluster, host: Host) -> float:
-    """Return the processor time that all processes of a director have taken so far, in seconds."""
+    """Return the total CPU time of all processes of a director, in seconds."""
     return sum(map(cpu_s, pids_of(cluster._processes[host.name])))
 
 
@@ -141,9 +141,9 @@ def main(rounds: int = 1) -> None:
                 print(f"  {kind}, {program}", file=sys.stderr)
                 rows.append(measure(program, kind, keepalived))
     show(
-        "Floods of adverts",
+        "Advert floods",
         rows,
-        ["program", "flood", "sent", "false transitions", "gap of a crash", "CPU of master, backup", "log"],
+        ["program", "flood", "sent", "false transitions", "failover time", "CPU of master, backup", "log rate"],
     )
 
 

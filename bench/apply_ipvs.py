@@ -1,10 +1,10 @@
-"""1 000 services of 10 servers into an empty IPVS table, beside keepalived on the same kernel; run as root on one that has IPVS.
+"""Load 1 000 services of 10 servers into an empty IPVS table, compared with keepalived. Run as root on a kernel with IPVS.
 
     python bench/apply_ipvs.py [--rounds N]
 
-Both read the same file. *Applied* is from the first service in the table to the last server; *from start* counts from the
-start of the process; *reload* is from SIGHUP to a changed weight of the last server in the table. Then the same change in the
-plane alone.
+Both programs read the same file. *Applied* is the time from the first service in the table to the last server. *From start* is
+measured from the start of the process. *Reload* is the time from SIGHUP until the table has the new weight of the last server.
+Finally, the same weight change is timed in the data plane alone.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ WHAT = ("applied", "from start", "reload")
 
 
 def file_text() -> str:
-    """Return the file. Its checks are so rare that none changes the table meanwhile."""
+    """Return the configuration. The check interval is so long that no health check changes the table during the run."""
     return configuration(SERVERS).replace("delay_loop 10", "delay_loop 3600")
 
 
 def measured(argv: list[str], kernel: Kernel, text: str, file: Path) -> tuple[float, float, float]:
-    """Start a program on an empty table; return the seconds of ``WHAT``."""
+    """Start a program on an empty table and return the seconds for each entry of ``WHAT``."""
     desired = [service.keys[0] for service in compile_text(text, "bench", lambda *_: []).configuration.virtual_servers]
-    first, last = identity_of(desired[0]), identity_of(desired[-1])  # both fill the table in the order of the file
+    first, last = identity_of(desired[0]), identity_of(desired[-1])  # both programs fill the table in file order
     begun = time.monotonic()
     process = subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True)
     seen = 0.0
@@ -59,7 +59,7 @@ def measured(argv: list[str], kernel: Kernel, text: str, file: Path) -> tuple[fl
                 now = time.monotonic()
                 return now - seen, now - begun, reload(process.pid, kernel, text, file)
             time.sleep(POLL_S)
-        raise SystemExit(f"{argv[0]} did not fill the table")
+        raise SystemExit(f"{argv[0]} did not fill the IPVS table")
     finally:
         os.killpg(process.pid, signal.SIGKILL)
         process.wait()
@@ -71,7 +71,7 @@ def measured(argv: list[str], kernel: Kernel, text: str, file: Path) -> tuple[fl
 
 def reload(pid: int, kernel: Kernel, text: str, file: Path) -> float:
     """Change the weight of the last server in the file; return the seconds from SIGHUP until the table has it."""
-    time.sleep(5)  # a start has more to do than its table
+    time.sleep(5)  # let the rest of the startup finish
     last = identity_of(compile_text(text, "bench", lambda *_: []).configuration.virtual_servers[-1].keys[0])
     head, _, tail = text.rpartition("weight 1")
     file.write_text(f"{head}weight 7{tail}")
@@ -81,7 +81,7 @@ def reload(pid: int, kernel: Kernel, text: str, file: Path) -> float:
         if any(server.weight == 7 for server in kernel.destinations(last)):
             return time.monotonic() - begun
         time.sleep(POLL_S)
-    raise SystemExit("the reload did not reach the table")
+    raise SystemExit("the reload did not update the IPVS table")
 
 
 def has(kernel: Kernel, identity: object) -> bool:
@@ -93,7 +93,7 @@ def has(kernel: Kernel, identity: object) -> bool:
 
 
 async def weight_change(text: str) -> tuple[float, int]:
-    """Return milliseconds that the plane takes to change one weight among all, and the operations that are sent."""
+    """Return the milliseconds that the data plane takes to change one weight in a full table, and the number of operations."""
     plane = IpvsPlane()
     services = compile_text(text, "bench", lambda *_: []).configuration.virtual_servers
     desired = [item for service in services for item in PoolMachine(service, 0.0, []).desired()]
@@ -121,7 +121,7 @@ def main() -> None:
     chosen = parser.parse_args()
     keepalived, kernel, text = program("keepalived"), Kernel(), file_text()
     if keepalived is None:
-        sys.exit("needs keepalived")
+        sys.exit("keepalived is not installed")
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "bench.conf"
         file.write_text(text)
@@ -145,7 +145,7 @@ def main() -> None:
         ratio = medians["relevo"] / medians["keepalived"]
         print(f"  {what}: keepalived {medians['keepalived']:.3f} s, relevo {medians['relevo']:.3f} s; ratio {ratio:.2f}")
     milliseconds, count = asyncio.run(weight_change(text))
-    print(f"  one weight: {milliseconds:.2f} ms in the plane, {count} operation")
+    print(f"  one weight change: {milliseconds:.2f} ms in the data plane, {count} operation")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Through the whole daemon: a name service of 20 000 queries a second, and more connections than there is room for.
+"""Capacity of the whole daemon: a DNS service at 20 000 queries per second, and more connections than the table can hold.
 
-python -m bench.capacity queries [SECONDS [WAY…]]     ten minutes for each of NAT, FULLNAT and proxy
-python -m bench.capacity held [WAY…]
+python -m bench.capacity queries [SECONDS [METHOD…]]     ten minutes for each of NAT, FULLNAT and proxy
+python -m bench.capacity held [METHOD…]
 """
 
 from __future__ import annotations
@@ -29,30 +29,30 @@ from relevo.planes.registry import pin_folder
 
 WAYS = ("NAT", "FULLNAT", "proxy")
 CLIENTS = "10.64.0.0"
-"""The client has all of this /10."""
+"""The client owns every address of this /10."""
 RATE, SECONDS = 20_000, 600
 HELD, ROOM = 100_000, 60_000
 MQTT = 1883
 EACH = 10_000
-"""Connections of a process at either end: the usual hard limit of descriptors may not be raised."""
+"""Connections per client or server process, because raising the usual hard limit on file descriptors may not be permitted."""
 AT_ONCE = 250
 PATIENCE_S = 2.5
-"""For a connection: its SYN is repeated after a second."""
+"""Timeout for one connection. It allows for the SYN retransmission after one second."""
 HOLD_S = 12.0
-"""Longer than the daemon needs to look at its plane twice."""
+"""Longer than the daemon needs to poll its data plane twice."""
 SERVED = "served"
 
 
 @contextlib.contextmanager
 def director(way: str, protocol: str, port: int) -> Iterator[tuple[Rig, int]]:
-    """A daemon whose table, and whose ports towards the servers, suffice for ``ROOM`` connections; and its process id."""
+    """Run a daemon whose connection table and source ports suffice for ``ROOM`` connections; yield the rig and the PID."""
     rig = Rig(big=False)
     try:
         with rig.inside("client"), netlink() as ip:
             ip.route("add", dst=f"{CLIENTS}/10", oif=1, table=255, type="local", scope=254)
         with rig.inside("director"), netlink() as ip:
             ip.route("add", dst=f"{CLIENTS}/10", gateway="10.1.0.2")
-            first = 1024 + ROOM // len(SERVERS)  # FULLNAT takes the ports below the kernel's, the proxy the kernel's
+            first = 1024 + ROOM // len(SERVERS)  # FULLNAT uses the ports below the ephemeral range; the proxy uses that range
             Path("/proc/sys/net/ipv4/ip_local_port_range").write_text(f"{first} {2 * first - 1025}")
         plane, kind = ("proxy", "FULLNAT") if way == "proxy" else ("ebpf", way)
         servers = "".join(f"real_server {address} {port} {{\n}}\n" for address in SERVERS)
@@ -63,11 +63,15 @@ def director(way: str, protocol: str, port: int) -> Iterator[tuple[Rig, int]]:
         daemon = rig.start(
             "director", relevo(rig, "run", "-f", str(rig.folder / "conf"), "--state-dir", str(rig.folder / "state"))
         )
-        wait("the daemon serves", lambda: f"weight {len(SERVERS)} of" in rig.ask("director", relevo(rig, "status")), 1.0)
+        wait(
+            "all real servers are in service",
+            lambda: f"(weight {len(SERVERS)}, quorum" in rig.ask("director", relevo(rig, "status")),
+            1.0,
+        )
         yield rig, daemon.pid
     finally:
         rig.close()
-        remove_pins(pin_folder(rig.folder / "run"))  # the eBPF plane outlives its daemon
+        remove_pins(pin_folder(rig.folder / "run"))  # the eBPF data plane stays attached after the daemon exits
 
 
 def relevo(rig: Rig, *words: str) -> list[str]:
@@ -79,25 +83,26 @@ def problems(rig: Rig) -> str:
 
 
 def queries(seconds: int = SECONDS, ways: Sequence[str] = WAYS) -> None:
-    """Ask at a steady rate, and print what was lost."""
+    """Send queries at a constant rate and print how many were lost."""
     program, rows = str(native("queries")), []
     for way in ways:
         with director(way, "UDP", 53) as (rig, daemon):
             for number in (1, 2):
                 rig.start(f"server-{number}", [program, "serve", "53"])
-            rig.ask("client", [program, "ask", VIP, "53", CLIENTS, "10", "1"])  # the servers listen, and neighbours are known
+            rig.ask("client", [program, "ask", VIP, "53", CLIENTS, "10", "1"])  # warm-up: the servers start and ARP resolves
             before = sum(map(cpu_s, pids_of(daemon)))
             argv = [program, "ask", VIP, "53", CLIENTS, str(RATE), str(seconds)]
             asked, answered, taken_s = map(float, rig.ask("client", argv, timeout=3 * seconds + 10).split())
             daemon_s = sum(map(cpu_s, pids_of(daemon))) - before
             rows.append([way, f"{asked:.0f}", f"{taken_s:g} s", f"{asked - answered:.0f}", f"{daemon_s / taken_s:.0%} of a core"])
             print(f"{way}: {problems(rig)}")
-            print(rig.ask("director", relevo(rig, "events", "--kind", "problem")), end="")  # of losses that have ended too
-    show(f"{RATE} queries a second, each of a new flow", rows, ["way", "asked", "in", "lost", "the daemon took"])
+            print(rig.ask("director", relevo(rig, "events", "--kind", "problem")), end="")  # includes problems already cleared
+    title = f"{RATE} queries per second, each on a new flow"
+    show(title, rows, ["method", "sent", "duration", "lost", "daemon CPU"])
 
 
 def echo() -> None:
-    """Hold connections, and send back what comes."""
+    """Accept connections, keep them open, and echo the data received."""
     listener, poll, peers = socket.create_server(("", MQTT), backlog=4096, reuse_port=True), select.epoll(), {}
     poll.register(listener, select.EPOLLIN)
     while True:
@@ -114,7 +119,7 @@ def echo() -> None:
 
 
 def exchange(clients: Sequence[socket.socket]) -> dict[socket.socket, str]:
-    """Send a byte on each connection when it is there; return what has become of it."""
+    """Send one byte on each connection once it is established, and return the outcome for each connection."""
     fates, waiting = dict.fromkeys(clients, "no answer"), {client.fileno(): client for client in clients}
     ends = time.monotonic() + PATIENCE_S
     with select.epoll() as poll:
@@ -136,7 +141,7 @@ def exchange(clients: Sequence[socket.socket]) -> dict[socket.socket, str]:
 
 
 def devices(number: int, leader: Connection) -> None:
-    """Open ``EACH`` connections and tell their fates; when asked, tell those of the connections that were served."""
+    """Open ``EACH`` connections and send their outcomes to the parent. On request, retest the ones that were served."""
     fates: dict[socket.socket, str] = {}
     for first in range(number * EACH, (number + 1) * EACH, AT_ONCE):
         clients = [socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) for _ in range(AT_ONCE)]
@@ -153,11 +158,11 @@ def devices(number: int, leader: Connection) -> None:
     for first in range(0, len(served), AT_ONCE):
         again.update(exchange(served[first : first + AT_ONCE]).values())
     leader.send(again)
-    leader.recv()  # to end now would make room
+    leader.recv()  # exiting now would free table entries
 
 
 def overfill(way: str) -> list[str]:
-    """Open more connections than there is room for, and print what is said; return who was served, refused and lost."""
+    """Exceed the connection capacity and print the problems reported; return the numbers served, refused and lost."""
     with director(way, "TCP", MQTT) as (rig, _), contextlib.ExitStack() as ends:
 
         def fork(space: str, work: Callable[..., None], *arguments: object) -> None:
@@ -169,7 +174,7 @@ def overfill(way: str) -> list[str]:
         pipes = [multiprocessing.Pipe() for _ in range(HELD // EACH)]
         for number in range(len(pipes)):
             fork(f"server-{number % 2 + 1}", echo)
-        wait("the servers listen", lambda: rig.ask("server-2", ["ss", "-Hlt"]).count("\n") == len(pipes) // 2)
+        wait("the servers are listening", lambda: rig.ask("server-2", ["ss", "-Hlt"]).count("\n") == len(pipes) // 2)
         for number, (_, theirs) in enumerate(pipes):
             fork("client", devices, number, theirs)
         fates = sum((ours.recv() for ours, _ in pipes), Counter[str]())
@@ -183,9 +188,9 @@ def overfill(way: str) -> list[str]:
 
 
 def held(ways: Sequence[str] = WAYS) -> None:
-    """Print who is refused where there is no room for all."""
-    title = f"{HELD} connections; table and ports for {ROOM}, a proxy's descriptors for {raise_descriptor_limit() // 2}"
-    show(title, [overfill(way) for way in ways], ["way", "served", "refused", f"lost {HOLD_S:g} s later"])
+    """Print how many connections are served and refused when the capacity is exceeded."""
+    title = f"{HELD} connections; table and ports for {ROOM}, proxy file descriptors for {raise_descriptor_limit() // 2}"
+    show(title, [overfill(way) for way in ways], ["method", "served", "refused", f"lost {HOLD_S:g} s later"])
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
-"""Processor time of health checks: ten thousand servers by TCP_CHECK, two thousand by HTTP_GET, beside another revision.
+"""CPU time of health checks: 10 000 servers with TCP_CHECK and 2 000 with HTTP_GET, compared with another revision.
 
-The servers are addresses of one namespace, and one process that accepts, or answers with a page. What is measured is the balancer
-process, on the ``memory`` plane. ``RELEVO_BESIDE`` names the ``src`` folder of the other revision of Relevo.
+The servers are addresses in one namespace, served by one process that accepts connections and optionally returns a page. The
+balancer process is measured, with the ``memory`` data plane. Set ``RELEVO_BESIDE`` to the ``src`` directory of the other revision
+of Relevo.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from relevo.lab.namespaces import NetworkNamespaces, bring_up, netlink
 BASE, PORT = "10.8", 80
 EVERY_S = 5
 WARM_S, MEASURED_S = 15.0, 20.0
-"""Seconds of three rounds of checks, and of the four that are measured after them."""
+"""Three rounds of checks as a warm-up, then four measured rounds."""
 PAGE = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\nhello"
 KINDS = {"TCP_CHECK": (10_000, ""), "HTTP_GET": (2_000, "url {\npath /\nstatus_code 200\n}\n")}
 SOURCE = str(Path(__file__).parents[1] / "src")
@@ -42,7 +43,7 @@ def configuration(kind: str, count: int, body: str) -> str:
 
 
 def serve(answers: bool) -> None:
-    """Accept every connection, and answer a request if asked, until killed."""
+    """Accept connections until killed. If ``answers`` is true, also respond to one request on each."""
     libc.die_with_parent()
     listener = socket.create_server(("0.0.0.0", PORT), backlog=4096)
     while True:
@@ -54,7 +55,7 @@ def serve(answers: bool) -> None:
 
 
 def measure(source: str, kind: str, count: int, body: str) -> tuple[float, int]:
-    """Return the processor time of a second, in ms, and the servers that are up."""
+    """Return the CPU time in ms per second, and the number of servers that are up."""
     spaces = NetworkNamespaces()
     with tempfile.TemporaryDirectory(prefix="r-") as made:
         folder = Path(made)
@@ -63,7 +64,7 @@ def measure(source: str, kind: str, count: int, body: str) -> tuple[float, int]:
         try:
             with spaces.inside("here"), netlink() as ip:
                 bring_up(ip, "lo")
-                # The table "local": all 65 536 addresses are this host's, without being set on an interface one by one.
+                # A route in the "local" table makes all 65 536 addresses local without adding each to an interface.
                 ip.route("add", dst=f"{BASE}.0.0/16", oif=1, table=255, type="local", scope=254)
                 pid = os.fork()
                 if pid == 0:
@@ -101,7 +102,7 @@ def _balancer(supervisor: int) -> int:
             if Path(f"/proc/{child}/comm").read_text().strip().endswith("balancer"):
                 return int(child)
         time.sleep(0.2)
-    raise SystemExit("the daemon has no balancer")
+    raise SystemExit("the balancer process did not start")
 
 
 def main(rounds: int = 3) -> None:
@@ -114,15 +115,15 @@ def main(rounds: int = 3) -> None:
         for _ in range(rounds):
             used, up = measure(SOURCE, kind, count, body)
             ours.append(used)
-            print(f"    {kind}: {used:.0f} ms a second, {up} up", file=sys.stderr)
+            print(f"    {kind}: {used:.0f} ms/s, {up} up", file=sys.stderr)
             if beside:
                 used, _ = measure(beside, kind, count, body)
                 theirs.append(used)
-                print(f"    {kind}: {used:.0f} ms a second beside", file=sys.stderr)
+                print(f"    {kind}: {used:.0f} ms/s with the other revision", file=sys.stderr)
         other = f"{statistics.median(theirs):.0f} ms/s" if theirs else "-"
         ratio = f"{statistics.median(ours) / statistics.median(theirs):.3f}" if theirs else "-"
         rows.append([kind, f"{count} every {EVERY_S} s", str(up), f"{statistics.median(ours):.0f} ms/s", other, ratio, "0.4"])
-    header = ["check", "servers", "passed", "processor", "the other revision", "ratio", "bar"]
+    header = ["check", "servers", "passed", "CPU time", "other revision", "ratio", "target"]
     show("Health checks", rows, header)
 
 

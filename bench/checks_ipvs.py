@@ -1,8 +1,8 @@
-"""Processor time of ten thousand TCP_CHECKs beside keepalived; run as root on a kernel with IPVS, which keepalived's checks need.
+"""CPU time of 10 000 TCP_CHECKs, compared with keepalived. Run as root on a kernel with IPVS, which keepalived's checks need.
 
     python bench/checks_ipvs.py [--servers N] [--every S] [--rounds N]
 
-Both programs read the same file, one after the other. What is measured is the process that checks.
+The programs run one after the other with the same file. Only the process that runs the health checks is measured.
 """
 
 from __future__ import annotations
@@ -41,22 +41,22 @@ COMMANDS = {
     "keepalived": ["keepalived", "-C", "-n", "-f", "{file}", "-p", "{folder}/pid", "-c", "{folder}/pid.c"],
 }
 CHECKERS = {"relevo": "balancer", "keepalived": "keepalived"}
-"""What the name of the process that checks has in it; keepalived's has its parent's name."""
+"""Substring of the name of the health-check process. keepalived's has the same name as its parent."""
 
 
 def checker_of(parent: int, name: str) -> int:
-    """Wait for the process that checks."""
+    """Wait for the health-check process and return its PID."""
     ends = time.monotonic() + 120
     while time.monotonic() < ends:
         for child in Path(f"/proc/{parent}/task/{parent}/children").read_text().split():
             if name in Path(f"/proc/{child}/comm").read_text():
                 return int(child)
         time.sleep(0.2)
-    raise SystemExit("the program has no process that checks")
+    raise SystemExit("the health-check process did not start")
 
 
 def measure(name: str, text: str, every_s: float) -> float:
-    """Return the processor time of a second, in ms."""
+    """Return the CPU time in ms per second."""
     spaces = NetworkNamespaces()
     with tempfile.TemporaryDirectory(prefix="r-") as made:
         folder = Path(made)
@@ -90,7 +90,7 @@ def measure(name: str, text: str, every_s: float) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--servers", type=int, default=10_000)
-    parser.add_argument("--every", type=float, default=5.0, help="seconds between the checks of a server")
+    parser.add_argument("--every", type=float, default=5.0, help="check interval in seconds")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     text = checks.configuration("TCP_CHECK", options.servers, "").replace("data_plane memory", "")
@@ -99,7 +99,7 @@ def main() -> None:
     for _ in range(options.rounds):
         for name, series in (("relevo", comparison.ours), ("keepalived", comparison.theirs)):
             series.values.append(measure(name, text, options.every))
-            print(f"    {name}: {series.values[-1]:.0f} ms a second", file=sys.stderr)
+            print(f"    {name}: {series.values[-1]:.0f} ms/s", file=sys.stderr)
     show("Health checks on a kernel with IPVS", [comparison.row()], HEADER)
 
 

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Opens connections from many addresses as fast as one core can, and ends each when it is there: crowd ADDRESS PORT SOURCE COUNT, where
- * SOURCE is the first of COUNT addresses of this machine. What does not answer for a while is given up. At SIGTERM it prints how many
- * it has tried, how many were served, and the seconds that it took.
+ * Opens and closes TCP connections from many addresses as fast as one CPU core can: connection_flood ADDRESS PORT SOURCE COUNT.
+ * SOURCE is the first of COUNT local addresses. Attempts without a response time out. On SIGTERM, the program prints the number
+ * of attempts, the number of established connections, and the elapsed seconds.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -16,19 +16,19 @@
 #include <time.h>
 #include <unistd.h>
 
-#define OPEN 1024      /* at the same time */
-#define PATIENCE 0.2   /* seconds for an answer */
+#define OPEN 1024   /* concurrent attempts */
+#define TIMEOUT 0.2 /* connect timeout in seconds */
 
 struct attempt {
 	int socket;
-	double begun;
+	double started;
 };
 
-static volatile sig_atomic_t ended;
+static volatile sig_atomic_t stopped;
 
-static void end(int number)
+static void stop(int number)
 {
-	ended = 1;
+	stopped = 1;
 }
 
 static double now(void)
@@ -39,8 +39,8 @@ static double now(void)
 	return at.tv_sec + at.tv_nsec / 1e9;
 }
 
-/* Begins a connection from `source`; returns its socket, or -1. */
-static int begin(const struct sockaddr_in *to, in_addr_t source)
+/* Starts a connection from `source` and returns its socket, or -1. */
+static int start_connection(const struct sockaddr_in *to, in_addr_t source)
 {
 	struct linger reset = {1, 0};
 	struct sockaddr_in from = {.sin_family = AF_INET, .sin_addr.s_addr = source};
@@ -48,7 +48,7 @@ static int begin(const struct sockaddr_in *to, in_addr_t source)
 
 	if (sock < 0)
 		return -1;
-	setsockopt(sock, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)); /* no TIME_WAIT: ports are free at once */
+	setsockopt(sock, SOL_SOCKET, SO_LINGER, &reset, sizeof(reset)); /* reset on close: avoids TIME_WAIT, so the port is free immediately */
 	setsockopt(sock, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, &one, sizeof(one));
 	if (bind(sock, (struct sockaddr *)&from, sizeof(from)) == 0) {
 		connect(sock, (const struct sockaddr *)to, sizeof(*to));
@@ -58,36 +58,36 @@ static int begin(const struct sockaddr_in *to, in_addr_t source)
 	return -1;
 }
 
-int main(int count, char **words)
+int main(int argc, char **argv)
 {
 	struct sockaddr_in to = {.sin_family = AF_INET};
 	struct epoll_event ready[OPEN], wanted = {.events = EPOLLOUT};
 	static struct attempt attempts[OPEN];
 	long tried = 0, served = 0;
 	int queue = epoll_create1(0), i, found, sources;
-	double begun = now(), present;
+	double started = now(), present;
 	in_addr_t first;
 
-	if (count != 5)
+	if (argc != 5)
 		return 2;
-	to.sin_addr.s_addr = inet_addr(words[1]);
-	to.sin_port = htons(atoi(words[2]));
-	first = ntohl(inet_addr(words[3]));
-	sources = atoi(words[4]);
-	signal(SIGTERM, end);
+	to.sin_addr.s_addr = inet_addr(argv[1]);
+	to.sin_port = htons(atoi(argv[2]));
+	first = ntohl(inet_addr(argv[3]));
+	sources = atoi(argv[4]);
+	signal(SIGTERM, stop);
 	for (i = 0; i < OPEN; i++)
 		attempts[i].socket = -1;
-	while (!ended) {
+	while (!stopped) {
 		present = now();
 		for (i = 0; i < OPEN; i++) {
 			struct attempt *a = &attempts[i];
 
-			if (a->socket >= 0 && present - a->begun < PATIENCE)
+			if (a->socket >= 0 && present - a->started < TIMEOUT)
 				continue;
 			if (a->socket >= 0)
 				close(a->socket);
-			a->socket = begin(&to, htonl(first + tried % sources));
-			a->begun = present;
+			a->socket = start_connection(&to, htonl(first + tried % sources));
+			a->started = present;
 			tried++;
 			wanted.data.u32 = i;
 			if (a->socket >= 0)
@@ -102,6 +102,6 @@ int main(int count, char **words)
 			a->socket = -1;
 		}
 	}
-	printf("%ld %ld %.3f\n", tried, served, now() - begun);
+	printf("%ld %ld %.3f\n", tried, served, now() - started);
 	return 0;
 }

@@ -1,7 +1,8 @@
-"""New connections a second through the eBPF plane, beside nftables DNAT and, where the kernel has it, IPVS; alternating.
+"""New connections per second through the eBPF data plane, compared with nftables DNAT and, if the kernel has it, IPVS.
 
-By TCP they are connected, exchange a byte, and close (TCP_CRR). Both ends take most of that time: a cable between them, without a
-director, shows how much. By UDP each datagram is the first one of its flow, sent without a socket where the kernel allows it.
+Each TCP connection exchanges one byte and closes (TCP_CRR). The endpoints account for most of that time, as a direct link between
+them without a director shows. Each UDP datagram is the first of its flow, and is sent without a socket if the kernel supports
+that. The paths are measured alternately.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ DATAGRAMS = 200_000
 
 
 def lay_cable(rig: Rig) -> None:
-    """Join the client and a server."""
+    """Connect the client directly to a server."""
     with rig.inside("client"), netlink() as ip:
         ip.link("add", ifname="x0", kind="veth", peer={"ifname": "x1", "net_ns_fd": rig.space("server-1")})
     for space, name, address in (("client", "x0", CABLE[0]), ("server-1", "x1", CABLE[1])):
@@ -35,14 +36,14 @@ def lay_cable(rig: Rig) -> None:
 
 
 def exchanges(rig: Rig, peers: list[str], rounds: int) -> dict[str, list[float]]:
-    """Return the connections a second, by way. Each has its own port: one in TIME_WAIT refuses another way's timestamps."""
+    """Return connections per second for each path. Each has its own port, as a TIME_WAIT socket rejects another's timestamps."""
     lay_cable(rig)
     program = str(native("crr"))
-    rates: dict[str, list[float]] = {way: [] for way in ("Relevo", *peers, "plain routing", "a cable")}
+    rates: dict[str, list[float]] = {way: [] for way in ("Relevo", *peers, "plain routing", "direct link")}
     ports = {way: 7000 + number for number, way in enumerate(rates)}
     for port in ports.values():
         rig.start("server-1", [program, "serve", str(port)])
-    addresses = {"plain routing": SERVERS[0], "a cable": CABLE[1]}
+    addresses = {"plain routing": SERVERS[0], "direct link": CABLE[1]}
     for number in range(rounds):
         for way in in_turn(rates, number):
             service = Service(Protocol.TCP, ports[way], SERVERS[:1], ports[way])
@@ -54,7 +55,7 @@ def exchanges(rig: Rig, peers: list[str], rounds: int) -> dict[str, list[float]]
 
 
 def compared(name: str, rates: dict[str, list[float]], bar: str) -> list[Comparison]:
-    """Compare Relevo, which is the first way, with each of the others."""
+    """Compare Relevo, which is the first path, with each of the others."""
     comparisons = []
     for peer in [*rates][1:]:
         comparison = Comparison(name, "/s", peer, bar if peer in WAYS else "none")
@@ -68,17 +69,17 @@ def main(rounds: int = 7) -> None:
     rig = Rig(big=False)
     try:
         allow_forwarding(rig)
-        comparisons = compared("connections by TCP (CRR)", exchanges(rig, peers, rounds), "≥ 1.2")
+        comparisons = compared("TCP connections (CRR)", exchanges(rig, peers, rounds), "≥ 1.2")
         try:
-            comparisons += compared("connections by UDP", datagrams.rates(rig, peers, rounds, DATAGRAMS, fresh=True), "≥ 1.5")
+            comparisons += compared("UDP flows", datagrams.rates(rig, peers, rounds, DATAGRAMS, fresh=True), "≥ 1.5")
         except OSError as error:
             print(
-                f"connections: none by UDP, as this kernel sends no frames from test runs: {error.strerror}",
+                f"connections: skipping UDP, because this kernel cannot send live frames from BPF test runs: {error.strerror}",
                 file=sys.stderr,
             )
     finally:
         rig.close()
-    show("New connections through the eBPF plane", [c.row() for c in comparisons], HEADER)
+    show("New connections through the eBPF data plane", [c.row() for c in comparisons], HEADER)
     save("connections", comparisons)
 
 

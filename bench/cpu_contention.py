@@ -1,6 +1,6 @@
-"""Adverts every 10 ms while every processor is busy: mastery that changes without a cause, beside keepalived, at the same time.
+"""False state transitions at an advert interval of 10 ms while every CPU is busy, compared with keepalived.
 
-One pair of each program, on a LAN of its own, and twice as many processes that only count as there are processors.
+One pair of each program runs on its own LAN, at the same time as two busy-loop processes per CPU.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ SECONDS = 600.0
 
 
 def spin() -> int:
-    """Keep a processor busy, from another process."""
+    """Fork a process that keeps one CPU busy, and return its PID."""
     pid = os.fork()
     if pid == 0:
         libc.die_with_parent()
@@ -31,12 +31,12 @@ def spin() -> int:
 
 
 def stolen_s() -> float:
-    """Return the processor time that the host of this machine has given to others: nothing here runs meanwhile (proc(5))."""
+    """Return the steal time (proc(5)): the CPU time that the hypervisor gave to other guests."""
     return int(Path("/proc/stat").read_text().split(maxsplit=9)[8]) / os.sysconf("SC_CLK_TCK")
 
 
 def main(seconds: float = SECONDS) -> None:
-    """Run, and print the transitions of each program."""
+    """Run the benchmark and print the number of transitions for each program."""
     keepalived = shutil.which("keepalived", path=os.environ["PATH"] + ":/usr/sbin") or ""
     pairs = {}
     try:
@@ -64,9 +64,9 @@ def main(seconds: float = SECONDS) -> None:
         for pair in pairs.values():
             pair.close()
     show(
-        f"Adverts every 10 ms on busy processors, of which the host took {stolen:.1f} s",
+        f"Adverts every 10 ms with all CPUs busy ({stolen:.1f} s of steal time)",
         rows,
-        ["program", "time", "false transitions", "bar"],
+        ["program", "time", "false transitions", "target"],
     )
 
 

@@ -1,10 +1,11 @@
-/* TCP_CRR, as netperf has it: connect, send one byte, receive one byte, close. Both ends use the kernel's sockets.
+/*
+ * TCP_CRR as in netperf: connect, send one byte, receive one byte, close. Both ends use kernel sockets.
  *
- *     crr serve PORT                      answers on every address
- *     crr ask ADDRESS PORT SECONDS MANY   keeps MANY connections going; prints those that were answered per second
+ *     crr serve PORT                       responds on every address
+ *     crr ask ADDRESS PORT SECONDS COUNT   keeps COUNT connections in progress; prints the completed ones per second
  *
- * A web server and its client cost more than the director between them; these programs cost little more than TCP itself. The server closes
- * first, so that its side keeps TIME_WAIT and the client's ports are free at once.
+ * A web server and its client cost more CPU than the director between them, whereas this program costs little more than TCP
+ * itself. The server closes first, so TIME_WAIT stays on its side and the client's ports are free immediately.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -53,7 +54,7 @@ static int serve(struct sockaddr_in address)
         }
 }
 
-static void begin(const struct sockaddr_in *address)
+static void start_connection(const struct sockaddr_in *address)
 {
     int peer = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
     connect(peer, (const struct sockaddr *)address, sizeof *address);
@@ -67,16 +68,16 @@ static double now(void)
     return at.tv_sec + at.tv_nsec / 1e9;
 }
 
-static void ask(struct sockaddr_in address, int seconds, int many)
+static void run_client(struct sockaddr_in address, int seconds, int concurrency)
 {
-    double begun = now(), until = begun + seconds;
+    double started = now(), deadline = started + seconds;
     struct epoll_event ready[BATCH], wanted = {.events = EPOLLIN};
     long done = 0;
     char bytes[2] = "x";
 
-    for (int number = 0; number < many; number++)
-        begin(&address);
-    while (now() < until)
+    for (int number = 0; number < concurrency; number++)
+        start_connection(&address);
+    while (now() < deadline)
         for (int left = epoll_wait(queue, ready, BATCH, 100); left-- > 0;) {
             int peer = ready[left].data.fd;
             if (!(ready[left].events & EPOLLIN) && write(peer, bytes, 1) == 1) { /* connected */
@@ -86,9 +87,9 @@ static void ask(struct sockaddr_in address, int seconds, int many)
             }
             done += read(peer, bytes, sizeof bytes) == 1;
             close(peer);
-            begin(&address);
+            start_connection(&address);
         }
-    printf("%.1f\n", done / (now() - begun));
+    printf("%.1f\n", done / (now() - started));
 }
 
 int main(int count, char **arguments)
@@ -102,8 +103,8 @@ int main(int count, char **arguments)
         return serve(address);
     }
     if (count != 6 || strcmp(arguments[1], "ask") || !inet_aton(arguments[2], &address.sin_addr))
-        return fprintf(stderr, "crr serve PORT | crr ask ADDRESS PORT SECONDS MANY\n"), 2;
+        return fprintf(stderr, "crr serve PORT | crr ask ADDRESS PORT SECONDS COUNT\n"), 2;
     address.sin_port = htons(atoi(arguments[3]));
-    ask(address, atoi(arguments[4]), atoi(arguments[5]));
+    run_client(address, atoi(arguments[4]), atoi(arguments[5]));
     return 0;
 }

@@ -1,8 +1,8 @@
-"""The eBPF plane while every process of Relevo is killed, and under a SYN flood.
+"""The eBPF data plane while all Relevo processes are killed, and under a SYN flood.
 
-``kill``: wrk and a transfer of 1 GB run while the daemon is killed by SIGKILL and started again. No request may fail, the
-transfer must be byte-identical, and counters must go on. ``flood``: one core sends SYNs as fast as it can, while requests run
-on 1 000 connections that were established before.
+``kill``: the daemon is killed with SIGKILL and restarted during a wrk run and a 1 GB transfer. No request may fail, the transfer
+must be byte-identical, and the counters must not reset. ``flood``: one CPU core sends SYNs as fast as it can while requests run
+on 1 000 established connections.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def connections_of(rig: Rig) -> int:
 
 
 def kill(rig: Rig, relevo: object) -> dict[str, object]:
-    """Kill every process of the daemon under load, and start it again."""
+    """Kill all processes of the daemon under load, then restart it."""
     pid: int = relevo.pid  # type: ignore[attr-defined]
     original = hashlib.sha256((rig.folder / "big").read_bytes()).hexdigest()
     before = connections_of(rig)
@@ -75,16 +75,16 @@ def kill(rig: Rig, relevo: object) -> dict[str, object]:
         "counters go on": after - before >= total,
         "back after s": round(back, 2),
     }
-    print(f"\nkill -9 of everything, back after {back:.1f} s")
+    print(f"\nkill -9 of all processes, restarted after {back:.1f} s")
     print(f"  {total} requests, each on its own connection; errors: {errors or 'none'}")
-    print(f"  1 GB meanwhile: {length} bytes, {'byte-identical' if result['identical'] else 'DIFFERENT'}")
+    print(f"  concurrent 1 GB transfer: {length} bytes, {'byte-identical' if result['identical'] else 'DIFFERENT'}")
     print(f"  connections counted: {before} before, {after} after ({after - before} for {total} requests)")
     rig.end(again)
     return result
 
 
 def slow_digest(rig: Rig) -> tuple[int, str]:
-    """Fetch the big file with pauses, so that it takes as long as the load does."""
+    """Download the large file slowly enough that the transfer lasts as long as the load."""
     with rig.inside("client"):
         sock = socket.socket()
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
@@ -98,7 +98,7 @@ def slow_digest(rig: Rig) -> tuple[int, str]:
     while body:
         sha.update(body)
         length += len(body)
-        ahead = length / (BIG / 9) - (time.monotonic() - begun)  # nine seconds for all of it
+        ahead = length / (BIG / 9) - (time.monotonic() - begun)  # pace the transfer to nine seconds
         if ahead > 0:
             time.sleep(ahead)
         body = sock.recv(1 << 20)
@@ -106,7 +106,7 @@ def slow_digest(rig: Rig) -> tuple[int, str]:
 
 
 def latencies(held: list[socket.socket], seconds: float) -> tuple[list[float], int]:
-    """Send requests on the connections in turn; return the latencies in milliseconds, and how many answers were lost."""
+    """Send requests on each connection in turn; return the latencies in milliseconds and the number of lost responses."""
     times, lost, ends = [], 0, time.monotonic() + seconds
     while time.monotonic() < ends:
         for sock in held:
@@ -123,8 +123,8 @@ def latencies(held: list[socket.socket], seconds: float) -> tuple[list[float], i
 
 
 def flood(rig: Rig) -> dict[str, object]:
-    """Send SYNs from one core; measure the latency of connections that were established before."""
-    for server in ("server-1", "server-2"):  # drops their answers to the SYNs' source addresses
+    """Send SYNs from one CPU core and measure the latency of established connections."""
+    for server in ("server-1", "server-2"):  # drop the servers' replies to the spoofed source addresses
         with rig.inside(server), netlink() as ip:
             ip.route("add", dst=FLOODED, type="blackhole")
     held = []
@@ -146,8 +146,11 @@ def flood(rig: Rig) -> dict[str, object]:
     balancer = ask(rig.folder / "run", schema.Status(), 10.0).balancer
     opened = sum(service.connections for service in balancer.services)
     print(f"\nSYN flood from one core: {rate:,.0f} SYN/s")
-    print(f"  connections opened meanwhile: {opened:,}; reasons: {balancer.packets}")
-    print(f"  {alive} of {HELD} established connections answer afterwards; lost during: {lost}, before: {lost_before}")
+    print(f"  connections opened: {opened:,}; packet counters: {balancer.packets}")
+    print(
+        f"  {alive} of {HELD} established connections respond afterwards; responses lost during the flood: {lost}, "
+        f"before: {lost_before}"
+    )
     print(f"  median latency {before:.3f} ms unloaded, {during:.3f} ms under the flood: ratio {during / before:.2f}")
     return {"rate": rate, "alive": alive, "lost": lost, "unloaded ms": before, "loaded ms": during, "ratio": during / before}
 

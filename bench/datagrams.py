@@ -1,4 +1,4 @@
-"""Small datagrams that the client sends from XDP, without a socket: the balancer then takes nearly all of the time."""
+"""Small datagrams that the client sends from XDP without a socket, so that load balancing takes nearly all of the time."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from relevo.model import Protocol
 DOMAIN = Service(Protocol.UDP, 53, SERVERS, 5353)
 FLOWS = 1000
 EVERY_FLOW = (1 << 32) - 1
-"""A flow's number is not used again."""
+"""A flow count so large that no flow number is reused."""
 
 
 def frame(rig: Rig) -> bytes:
-    """An Ethernet frame of 64 bytes with a UDP packet from the client to the virtual address."""
+    """Return a 64-byte Ethernet frame with a UDP packet from the client to the VIP."""
     from scapy.layers.inet import IP, UDP
     from scapy.layers.l2 import Ether
 
@@ -34,7 +34,7 @@ def frame(rig: Rig) -> bytes:
 
 
 def know_servers(rig: Rig) -> None:
-    """Give the director permanent neighbour entries of its servers: sinks do not answer ARP."""
+    """Add permanent neighbour entries for the servers on the director, because the sinks do not answer ARP."""
     for number, address in enumerate(SERVERS, 1):
         with rig.inside(f"server-{number}"), netlink() as ip:
             mac = ip.get_links(index_of(ip, f"s{number}"))[0].get_attr("IFLA_ADDRESS")
@@ -43,7 +43,7 @@ def know_servers(rig: Rig) -> None:
 
 
 def rates(rig: Rig, peers: list[str], rounds: int, count: int, *, fresh: bool) -> dict[str, list[float]]:
-    """Return the datagrams a second that arrived, by way. With ``fresh`` each is the first one of its flow."""
+    """Return the datagrams received per second for each path. With ``fresh``, every datagram starts a new flow."""
     know_servers(rig)
     packet = frame(rig)
     arrived: dict[str, list[float]] = {way: [] for way in ("Relevo", *peers)}
@@ -68,7 +68,7 @@ def rates(rig: Rig, peers: list[str], rounds: int, count: int, *, fresh: bool) -
 
 def _send(rig: Rig, sinks: list[Generator], generator: Generator, packet: bytes, count: int) -> float:
     with rig.inside("client"):
-        generator.send("traffic_send", packet, FLOWS * 2)  # resolves the routes to the servers, and creates known flows
+        generator.send("traffic_send", packet, FLOWS * 2)  # warm-up: resolves the routes to the servers and creates the flows
         time.sleep(0.2)
         before, begun = sum(sink.plan.received for sink in sinks), time.monotonic()
         generator.send("traffic_send", packet, count)

@@ -1,4 +1,4 @@
-"""A thousand virtual servers that each ask DNS for their real servers: questions, and the processor time for them."""
+"""DNS query rate and CPU time of 1 000 virtual servers that each discover their real servers through DNS."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ virtual_server 10.{high}.{low}.1 80 {{
 
 
 def datagrams() -> int:
-    """Return how many UDP datagrams were sent in this network namespace: half of them are questions."""
+    """Return the number of UDP datagrams sent in this network namespace. Half of them are queries."""
     names, values = (line.split() for line in Path("/proc/self/net/snmp").read_text().splitlines() if line.startswith("Udp:"))
     return int(values[names.index("OutDatagrams")])
 
 
 def processes(run_dir: Path) -> dict[str, int]:
-    """Return the process of each role, once every service has its server; none before."""
+    """Return the PID of each role once every service has its real server, and an empty dict until then."""
     try:
         snapshot = ask(run_dir, schema.Status(), 10.0)
     except ControlError:
@@ -71,7 +71,7 @@ def measure(folder: Path) -> None:
                 if time.monotonic() > begun + 120 or daemon.poll() is not None:
                     raise SystemExit((folder / "log").read_text()[-2000:])
             ready_s = time.monotonic() - begun
-            time.sleep(5)  # after the crowd of first questions
+            time.sleep(5)  # skip the initial burst of queries
             sent, before = datagrams(), {role: cpu_s(pid) for role, pid in pids.items()}
             time.sleep(SECONDS)
             questions = (datagrams() - sent) / 2 / SECONDS
@@ -81,13 +81,13 @@ def measure(folder: Path) -> None:
             daemon.wait(60)
             server.terminate()
             server.wait(10)
-    rows = [["until each has its server", f"{ready_s:.1f} s"], ["questions", f"{questions:.0f} a second"]]
-    rows += [[f"processor time, {role}", f"{value:.1f} ms/s"] for role, value in used.items()]
-    show(f"{COUNT} services by DNS, time to live {TTL_S} s", rows, ["what", "Relevo"])
+    rows = [["time until all servers are discovered", f"{ready_s:.1f} s"], ["DNS queries", f"{questions:.0f}/s"]]
+    rows += [[f"CPU time, {role}", f"{value:.1f} ms/s"] for role, value in used.items()]
+    show(f"{COUNT} services with DNS discovery, TTL {TTL_S} s", rows, ["metric", "Relevo"])
 
 
 def main() -> None:
-    """Measure in a network namespace of its own, where nobody else sends datagrams."""
+    """Run the benchmark in a new network namespace, so that no other process adds to the datagram count."""
     if "inside" not in sys.argv:
         subprocess.run(["unshare", "--net", sys.executable, "-m", "bench.discovery", "inside"], check=True)
         return

@@ -1,4 +1,4 @@
-"""Many directors at once: a simulation of 64 of them, and the hash table on which they agree."""
+"""Active-active directors (ECMP): a simulation of 64 directors, and measurements of the hash table that they share."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ EVERY_S, DURATION_S = 60.0, 90.0
 
 
 def story() -> list[Event]:
-    """Directors and servers that come and go, one event a minute."""
+    """Return a scenario in which directors and servers fail and recover, with one event per minute."""
     everybody = tuple(range(DIRECTORS))
     without = tuple(number for number in everybody if number != 17)
     few = frozenset(range(100))
@@ -29,14 +29,14 @@ def story() -> list[Event]:
         for at, (what, directors, down) in enumerate(
             (
                 ("start", everybody, frozenset()),
-                ("a director dies", without, frozenset()),
-                ("it returns", everybody, frozenset()),
-                ("a server dies", everybody, frozenset((5000,))),
-                ("a director dies meanwhile", without, frozenset((5000,))),
-                ("both return", everybody, frozenset()),
-                ("a rack of 100 servers dies", everybody, few),
+                ("a director fails", without, frozenset()),
+                ("the director recovers", everybody, frozenset()),
+                ("a server fails", everybody, frozenset((5000,))),
+                ("a director fails as well", without, frozenset((5000,))),
+                ("both recover", everybody, frozenset()),
+                ("a rack of 100 servers fails", everybody, few),
                 ("8 directors are drained", everybody[8:], few),
-                ("all are back", everybody, frozenset()),
+                ("all recover", everybody, frozenset()),
             )
         )
     ]
@@ -63,11 +63,12 @@ def simulate(flows: int = FLOWS) -> None:
     title = (
         f"{flows} connections through {DIRECTORS} directors to {SERVERS} servers, simulated in {time.monotonic() - begun:.0f} s"
     )
-    show(title, rows, ["event", "open then", "moved to another director", "broken by the table alone", "with synchronisation"])
+    header = ["event", "open connections", "moved to another director", "broken without sync", "broken with sync"]
+    show(title, rows, header)
 
 
 def table() -> None:
-    """Measure the table: what moves when one of 100 servers leaves, how even it is, and how long it takes."""
+    """Measure the hash table: its build time, how even it is, and how many slots move when one server is removed."""
     rows = []
     for servers, size in ((100, maglev.DEFAULT_SIZE), (10_000, maglev.DEFAULT_SIZE), (10_000, SIZE)):
         places = [((10 << 24) + number + 1, 80) for number in range(servers)]
@@ -83,19 +84,19 @@ def table() -> None:
             clients
         )
         slots = Counter(full).values()
-        uneven = max(slots) * servers / size - 1  # the fullest server's share beyond an equal one
+        uneven = max(slots) * servers / size - 1  # excess of the largest share over an equal share
         rows.append(
             [str(servers), str(size), f"{took_s:.2f} s", f"{100 * uneven:.2f} %", f"{100 * anew:.3f} %", f"{100 * kept:.3f} %"]
         )
     header = [
         "servers",
         "slots",
-        "built in",
-        "fullest above the mean",
-        "needless moves, table anew (Maglev, Katran)",
-        "as announced services do",
+        "build time",
+        "largest share above the mean",
+        "needless moves, rebuilt table (Maglev, Katran)",
+        "needless moves, announced services",
     ]
-    show("Hash table (mh), one server leaves", rows, header)
+    show("Hash table (mh), one server removed", rows, header)
 
 
 def main(flows: int = FLOWS) -> None:

@@ -1,8 +1,7 @@
-"""Failover gap beside real keepalived: the same namespaces, the same client, alternating.
+"""Failover time compared with keepalived, in alternating runs with the same namespaces and the same client.
 
-The client pings the virtual address every half millisecond; the kernel answers, so only VRRP is measured. The gap
-is the longest time between two answers around the event, which follows an advert at once: that is the worst moment, and the
-same for both programs.
+The client pings the VIP every 0.5 ms. The kernel replies, so only VRRP is measured. The failover time is the longest gap between
+two replies around the event. The event immediately follows an advert, which is the worst case and the same for both programs.
 """
 
 from __future__ import annotations
@@ -25,23 +24,23 @@ from relevo.wire.checksum import internet_checksum
 
 PROBE_S = 0.0005
 INTERVALS = (1.0, 0.1, 0.01)
-"""Seconds between adverts."""
+"""Advert intervals in seconds."""
 ETH_P_ALL = 3
 VRRP = 112
-"""Its number as a protocol of IP."""
+"""IP protocol number."""
 
 
 def ping_gap(pair: Pair, event, seconds: float) -> float:
-    """Return the longest gap in answers while ``event`` happens, in seconds."""
+    """Run ``event`` and return the longest gap between echo replies, in seconds."""
     target = pair.addresses[-1]
     kind = (socket.AF_INET6, socket.IPPROTO_ICMPV6) if ":" in target else (socket.AF_INET, socket.IPPROTO_ICMP)
     with pair.cluster.stage.inside(pair.client):
         sock = socket.socket(kind[0], socket.SOCK_RAW, kind[1])
     reader, writer = os.pipe()
-    pid = os.fork()  # a process, because threads of this one would wait for each other while `event` runs
+    pid = os.fork()  # a thread would compete for the GIL while `event` runs
     if pid == 0:
         try:
-            os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(2))  # else what keeps the client waiting would count as a gap
+            os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(2))  # otherwise scheduling delays would count as a gap
         except OSError:
             pass
         gap = _ping(sock, target, seconds)
@@ -58,7 +57,7 @@ def ping_gap(pair: Pair, event, seconds: float) -> float:
 
 
 def _ping(sock: socket.socket, target: str, seconds: float) -> float:
-    """Ping; the kernel sets the checksum of ICMPv6, and gives its answers without the header of IPv6."""
+    """Ping and return the longest gap. For ICMPv6, the kernel sets the checksum and strips the IPv6 header from replies."""
     request, reply, type_at = (128, 129, 0) if ":" in target else (8, 0, 20)  # RFC 4443, RFC 792
     sock.setblocking(False)
     until = time.monotonic() + seconds
@@ -69,7 +68,7 @@ def _ping(sock: socket.socket, target: str, seconds: float) -> float:
         packet = body[:2] + struct.pack("!H", internet_checksum(body)) + body[4:]
         try:
             sock.sendto(packet, (target, 0))
-        except OSError:  # nobody answers ARP for the address: this is the gap
+        except OSError:  # no node answers ARP for the VIP during the gap
             pass
         due = now + PROBE_S
         while (left := due - time.monotonic()) > 0:
@@ -90,9 +89,9 @@ def measure(rounds: int, intervals: tuple[float, ...], loaded: bool = False, ipv
         return []
     comparisons = []
     for interval in intervals:
-        suffix = (", taker under load" if loaded else "") + (", IPv6" if ipv6 else "")
-        crash = Comparison(f"gap, crash, adverts every {interval * 1000:g} ms{suffix}", "ms", "keepalived", "≤ 1.05")
-        graceful = Comparison(f"gap, graceful stop, adverts every {interval * 1000:g} ms{suffix}", "ms", "keepalived", "≤ 1.05")
+        suffix = (", backup under load" if loaded else "") + (", IPv6" if ipv6 else "")
+        crash = Comparison(f"crash, adverts every {interval * 1000:g} ms{suffix}", "ms", "keepalived", "≤ 1.05")
+        graceful = Comparison(f"graceful stop, adverts every {interval * 1000:g} ms{suffix}", "ms", "keepalived", "≤ 1.05")
         for number in range(rounds):
             for program in ("relevo", "keepalived"):
                 print(f"  {interval:g} s, round {number + 1} of {rounds}, {program}", file=sys.stderr)
@@ -117,7 +116,7 @@ def _round(program: str, interval: float, keepalived: str, loaded: bool, ipv6: b
         time.sleep(0.5)
         if loaded:
             _drive_load(pair)
-        wait = 4.7 * interval + 1.0  # three intervals and a skew time until a crash is noticed (RFC 9568 §6.1), and some more
+        wait = 4.7 * interval + 1.0  # master down interval (RFC 9568 §6.1: three intervals plus skew time) and a margin
         crash = ping_gap(pair, lambda: _after_an_advert(pair, pair.crash, high), wait)
         pair.revive(high)
         pair.wait_for_master(high, 15, low)
@@ -129,7 +128,7 @@ def _round(program: str, interval: float, keepalived: str, loaded: bool, ipv6: b
 
 
 def _after_an_advert(pair: Pair, event: Callable[[Node], None], node: Node) -> None:
-    """Let the event happen as soon as the client's interface has seen the next advert."""
+    """Trigger the event as soon as the client's interface receives the next advert."""
     with pair.cluster.stage.inside(pair.client):
         sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_P_ALL))
     with sock:
@@ -159,10 +158,10 @@ SERVER = """    real_server {server} {port} {{
 
 
 def _add_load(pair: Pair, taker: Node) -> None:
-    """Load the director that takes over: relayed traffic, and a hundred servers checked ten times a second.
+    """Put load on the backup: proxied traffic, and 100 servers that are checked ten times per second.
 
-    With Relevo, the load is on the balancer and the proxy of the same daemon. keepalived has no proxy; there a second daemon,
-    Relevo, makes the load on the same machine.
+    With Relevo, the balancer and the proxy of the same daemon carry the load. keepalived has no proxy, so a separate Relevo
+    daemon on the same host carries it.
     """
     pair.cluster.start_service(pair.client, Service("http", LOAD_PORT))
     web = pair.client.address
@@ -183,7 +182,7 @@ def _add_load(pair: Pair, taker: Node) -> None:
 
 
 def _drive_load(pair: Pair) -> None:
-    """Request pages as fast as the proxy of the director that takes over delivers them, from before the event until the end."""
+    """Request pages through the backup's proxy at the maximum rate, from before the event until the end of the round."""
     wrk = shutil.which("wrk")
     assert wrk is not None, "wrk is not installed"
     argv = [wrk, "-t1", "-c32", "-d30", f"http://{pair.nodes[1].host.address}:80/"]
@@ -194,7 +193,7 @@ def _drive_load(pair: Pair) -> None:
 def main(rounds: int = 5, intervals: tuple[float, ...] = INTERVALS, loaded: bool = False, ipv6: bool = False) -> None:
     comparisons = measure(rounds, intervals, loaded, ipv6)
     if comparisons:
-        show("Failover gap, VRRPv3, priorities 150 and 100", [c.row() for c in comparisons], HEADER)
+        show("Failover time, VRRPv3, priorities 150 and 100", [c.row() for c in comparisons], HEADER)
         save("failover" + "-loaded" * loaded + "-ipv6" * ipv6, comparisons)
 
 

@@ -1,10 +1,10 @@
-"""Floods of everything that anybody can send, from one core, while traffic goes through the eBPF plane.
+"""Floods of every input that an untrusted sender can produce, from one CPU core, during traffic through the eBPF data plane.
 
-Adverts of lower priority, ARP claims of the virtual address, forged synchronisation with and without a key, requests to the
-control socket, SYNs of forged clients; and nothing, whose gap the others are compared with. The run that each is compared with
-sends the same to an interface that drops it, so that the sender's core is busy there too. Adverts come every 10 ms.
+The floods are lower-priority adverts, ARP claims for the VIP, forged connection sync messages with and without a key, control
+socket requests, and spoofed SYNs. The case "nothing" gives the reference failover time. Each baseline run sends the same flood to
+an interface that drops it, so that the sender's core is equally busy. The advert interval is 10 ms.
 
-The backup shares the sender's core: it would be a machine of its own, and what it does costs the master's traffic nothing.
+The backup shares the sender's core. In production it is a separate host, so its work must not slow down the master's traffic.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ def syns(mac: bytes) -> Iterator[bytes]:
 
 
 def claims(mac: bytes) -> Iterator[bytes]:
-    """ARP answers to the director alone: those to everybody would take the address from the clients."""
+    """Yield unicast ARP replies to the director. Broadcast replies would redirect the clients' traffic for the VIP."""
     chosen = random.Random(7)
     while True:
         hardware = b"\x02" + chosen.randbytes(5)
@@ -142,11 +142,11 @@ KINDS: dict[str, tuple[Callable[[bytes], Iterator[bytes]] | None, bool]] = {
     CONTROL: (None, False),
     "SYNs": (syns, False),
 }
-"""What makes the frames, if these are frames, and whether the directors have a key."""
+"""For each flood: its frame generator, if it sends frames, and whether the directors have a sync key."""
 
 
 class Rig:
-    """Two directors, two web servers, a client; the sorry server's machine is the attacker's."""
+    """Two directors, two web servers and a client. The floods are sent from the sorry server's host."""
 
     def __init__(self, with_key: bool) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="relevo-bench-"))
@@ -168,12 +168,12 @@ class Rig:
         wait_for_state(self.cluster, self.master, "MASTER")
         wait_for_state(self.cluster, self.backup, "BACKUP")
         client = Client(self.cluster.stage, self.client)
-        wait_until(lambda: bool(client.who(WEB)), 10, "the service answers")
+        wait_until(lambda: bool(client.who(WEB)), 10, "the service responds")
         self._place()
         with self.cluster.stage.inside(self.attacker), netlink() as ip:
-            ip.link("add", ifname="nowhere", kind="bridge")  # without a port it drops everything
+            ip.link("add", ifname="nowhere", kind="bridge")  # a bridge without ports drops all frames
             bring_up(ip, "nowhere")
-        with self.cluster.stage.inside(self.client), netlink() as ip:  # wrk must be a client whose answers return by the director
+        with self.cluster.stage.inside(self.client), netlink() as ip:  # replies to wrk must return through the director
             source = self.cluster.stage.client_address(0)
             ip.route("add", dst=f"{VIP}/32", oif=index_of(ip, "eth0"), prefsrc=source)
         with self.cluster.stage.inside(self.master), netlink() as ip:
@@ -181,7 +181,7 @@ class Rig:
             self.mac = bytes.fromhex(str(link.get_attr("IFLA_ADDRESS")).replace(":", ""))
 
     def _place(self) -> None:
-        """Put the backup on one core, where the sender will be, and everything else on the others."""
+        """Pin the backup to the sender's core, and all other processes to the remaining cores."""
         others = os.sched_getaffinity(0) - {SENDER_CORE}
         if not others:
             return
@@ -194,7 +194,7 @@ class Rig:
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def requests_per_s(self, seconds: float) -> float:
-        """Pages that wrk gets through the plane."""
+        """Return the request rate that wrk achieves through the data plane."""
         wrk = shutil.which("wrk")
         assert wrk is not None, "wrk is not installed"
         with self.cluster.stage.inside(self.client):
@@ -212,7 +212,7 @@ class Rig:
 
 
 class Flood:
-    """A process that sends as fast as one core can: into the LAN, or ``nowhere``."""
+    """A process that sends as fast as one CPU core can: to the LAN or, with ``nowhere``, to an interface that drops frames."""
 
     def __init__(self, rig: Rig, kind: str, nowhere: bool) -> None:
         make, _ = KINDS[kind]
@@ -245,7 +245,7 @@ class Flood:
         os.close(writer)
 
     def end(self) -> int:
-        """End it; return how many it sent."""
+        """Stop the flood and return the number of messages sent."""
         os.kill(self._pid, signal.SIGTERM)
         os.waitpid(self._pid, 0)
         (count,) = struct.unpack("Q", os.read(self._reader, 8))
@@ -254,7 +254,7 @@ class Flood:
 
 
 def _asks(rig: Rig, nowhere: bool) -> Callable[[int], object]:
-    """Open a connection to the control socket of the master for each request, and close it without reading the answer."""
+    """Return a function that sends one request to the master's control socket and closes without reading the reply."""
     path = str(rig.cluster.run_dir(rig.master) / SOCKET_NAME)
     request = msgspec.json.encode(schema.Status()) + b"\n"
 
@@ -281,7 +281,9 @@ def measure(kind: str) -> list[str]:
                 flood = Flood(rig, kind, nowhere)
                 rates[nowhere].append(rig.requests_per_s(seconds))
                 count = flood.end()
-                print(f"    {rates[nowhere][-1]:,.0f} requests/s, {count:,} sent{' nowhere' if nowhere else ''}", file=sys.stderr)
+                print(
+                    f"    {rates[nowhere][-1]:,.0f} requests/s, {count:,} sent{' (baseline)' if nowhere else ''}", file=sys.stderr
+                )
                 if not nowhere:
                     sent.append(count / seconds)
                     after = [director_cpu_s(rig.cluster, host) for host in (rig.master, rig.backup)], rig.logged()
@@ -315,8 +317,8 @@ def main(chosen: list[str] | None = None) -> None:
     for kind in chosen or KINDS:
         print(f"  {kind}", file=sys.stderr)
         rows.append(measure(kind))
-    header = ["flood", "sent", "false transitions", "gap of a crash", "CPU of master, backup", "log", "requests", "÷ without"]
-    show("Floods, and traffic through the eBPF plane", rows, header)
+    header = ["flood", "sent", "false transitions", "failover", "CPU of master, backup", "log rate", "requests", "÷ baseline"]
+    show("Floods during traffic through the eBPF data plane", rows, header)
 
 
 if __name__ == "__main__":

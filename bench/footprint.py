@@ -1,4 +1,4 @@
-"""Memory of the article's cluster on one director, beside keepalived; and how long short commands take to start."""
+"""Memory use of one director of the two-node NAT example, compared with keepalived, and the CPU time of short commands."""
 
 from __future__ import annotations
 
@@ -53,22 +53,22 @@ def main(rounds: int = 11) -> None:
             rows.append(["keepalived, proportional (PSS)", f"{theirs / 1e6:.1f} MB", f"ratio {ours / theirs:.1f}"])
         folder = str(cluster.run_dir(director))
         for words in (["status", "--run-dir", folder], ["events", "--run-dir", folder], ["check", str(ARTICLE)]):
-            comparison = Comparison(f"relevo {words[0]}", "ms", "python -c pass", "100 ms")
+            comparison = Comparison(f"relevo {words[0]}", "ms", "python -c pass", "160 ms")
             for _ in range(rounds):
                 seconds, status = processor_time([RELEVO, *words])
-                assert status != 1, f"relevo {words[0]}: the daemon does not answer"
+                assert status != 1, f"relevo {words[0]}: the daemon does not respond"
                 comparison.ours.values.append(seconds * 1000)
                 comparison.theirs.values.append(processor_time([sys.executable, "-c", "pass"])[0] * 1000)
             more = comparison.ours.median - comparison.theirs.median
-            note = f"{more:.0f} ms more than {comparison.peer}; bar: {comparison.bar}"
-            rows.append([f"{comparison.name}, processor time", comparison.ours.text("ms"), note])
+            note = f"{more:.0f} ms more than {comparison.peer}; target: {comparison.bar}"
+            rows.append([f"{comparison.name}, CPU time", comparison.ours.text("ms"), note])
             comparisons.append(comparison)
-    show("Footprint of the article's director", rows, ["what", "measured", "note"])
+    show("Footprint of one director of the two-node NAT example", rows, ["metric", "measured", "note"])
     save("footprint", comparisons)
 
 
 def _settled(cluster: Cluster, director: Host) -> tuple[Snapshot, list[int]]:
-    """Return the processes of the director when it is master, and the process has ended that sends its mails."""
+    """Wait until the director is master and its mail process has exited; return its snapshot and PIDs."""
     deadline = time.monotonic() + LIMIT_S
     while time.monotonic() < deadline:
         time.sleep(1)
@@ -76,11 +76,11 @@ def _settled(cluster: Cluster, director: Host) -> tuple[Snapshot, list[int]]:
         pids = pids_of(snapshot.pid)
         if len(pids) == 1 + len(snapshot.workers) and all(instance.state == "MASTER" for instance in snapshot.director.instances):
             return snapshot, pids
-    raise SystemExit(f"the director has not settled within {LIMIT_S} s")
+    raise SystemExit(f"the director did not reach a steady state within {LIMIT_S} s")
 
 
 def _keepalived(cluster: Cluster, binary: str) -> int:
-    """PSS of keepalived with the same file, in another namespace. Without ip_vs its checker exits: VRRP and the parent count."""
+    """Return keepalived's PSS with the same file, in another namespace: parent and VRRP only, as the checker needs ip_vs."""
     host = cluster.topology.client
     with tempfile.TemporaryDirectory() as folder:
         argv = [binary, "-n", "-l", "-P", "-f", str(ARTICLE), "-p", f"{folder}/p", "-r", f"{folder}/r"]

@@ -1,7 +1,7 @@
-"""The eBPF plane beside nftables DNAT, plain routing and HAProxy: keep-alive requests, new connections, bulk; alternating.
+"""The eBPF data plane compared with nftables DNAT, plain routing and HAProxy: keep-alive requests, new connections, bulk.
 
-Relevo runs as a daemon with health checks. Plain routing and nftables reach the servers on a separate port. The nftables table
-exists only while it is measured, because conntrack would slow down the other paths.
+The paths are measured alternately. Relevo runs as a daemon with health checks. Plain routing and nftables reach the servers on a
+separate port. The nftables table exists only while it is measured, because conntrack would slow down the other paths.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ BARS = {
     ("HAProxy", "close"): "≥ 1.25",
     ("HAProxy", "bulk"): "≥ 1.25",
 }
-KINDS = {"keep": ("requests, kept alive", "/s"), "close": ("requests, a connection each", "/s"), "bulk": ("bulk", "GB/s")}
+KINDS = {"keep": ("keep-alive requests", "/s"), "close": ("one connection per request", "/s"), "bulk": ("bulk", "GB/s")}
 
 
 def start_relevo(rig: Rig, conf: str = CONF) -> subprocess.Popen[bytes]:
@@ -76,7 +76,7 @@ def start_relevo(rig: Rig, conf: str = CONF) -> subprocess.Popen[bytes]:
 
 
 def wait_for_plane(rig: Rig) -> None:
-    """Wait until this daemon's plane has the servers: the programs of a stopped daemon forward for a moment longer."""
+    """Wait until this daemon's data plane has the servers. A stopped daemon's programs keep forwarding for a moment."""
     ends = time.monotonic() + 10
     while time.monotonic() < ends:
         with contextlib.suppress(ControlError):
@@ -84,7 +84,7 @@ def wait_for_plane(rig: Rig) -> None:
             if any(server.in_plane for service in status.balancer.services for server in service.servers):
                 return
         time.sleep(0.02)
-    raise SystemExit("the plane did not come up")
+    raise SystemExit("the data plane did not start")
 
 
 def allow_forwarding(rig: Rig) -> None:
@@ -139,7 +139,7 @@ def main(rounds: int = 7) -> None:
                 comparison.ours.values = [value[kind] for value in values["Relevo"]]
                 comparison.theirs.values = [value[kind] for value in values[path]]
                 comparisons.append(comparison)
-        show("eBPF plane at TC beside other paths, native namespaces", [c.row() for c in comparisons], HEADER)
+        show("eBPF data plane at TC compared with other paths, native namespaces", [c.row() for c in comparisons], HEADER)
         save("forwarding", comparisons)
     finally:
         if relevo is not None:

@@ -1,4 +1,4 @@
-"""Ways through the director: the eBPF plane, the kernel's IPVS, nftables. Each is there only while it is measured."""
+"""Forwarding paths through the director: the eBPF data plane, IPVS and nftables. Each exists only while it is measured."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CONNECTIONS = 400_000
 
 
 class Service(NamedTuple):
-    """A port of the virtual address, and where its connections go in turn."""
+    """A port of the VIP, and the servers that receive its connections in round-robin order."""
 
     protocol: Protocol
     port: int
@@ -33,7 +33,7 @@ class Service(NamedTuple):
 
 @contextlib.contextmanager
 def through_relevo(rig: Rig, services: Sequence[Service], hooks: str = "auto") -> Iterator[EbpfPlane]:
-    """The eBPF plane without its daemon."""
+    """Set up the eBPF data plane without a daemon."""
     plane = EbpfPlane(PIN, Sizes(connections=CONNECTIONS), hooks=hooks)
     operations: list[Operation] = []
     for service in services:
@@ -51,11 +51,11 @@ def through_relevo(rig: Rig, services: Sequence[Service], hooks: str = "auto") -
 
 
 async def _observed(plane: EbpfPlane) -> None:
-    await plane.observe()  # which attaches it
+    await plane.observe()  # the first call attaches the programs
 
 
 def has_ipvs() -> bool:
-    """Whether this kernel has IPVS, after loading it with a table as large as ours."""
+    """Load IPVS with a connection table as large as Relevo's, and return whether it is available."""
     bits = f"conn_tab_bits={min(20, (2 * CONNECTIONS).bit_length())}"
     loaded = [subprocess.run(["modprobe", *words], capture_output=True, check=False) for words in (["ip_vs", bits], ["ip_vs_rr"])]
     return all(module.returncode == 0 for module in loaded) and program("ipvsadm") is not None
@@ -78,7 +78,7 @@ def through_ipvs(rig: Rig, services: Sequence[Service]) -> Iterator[None]:
 
 @contextlib.contextmanager
 def through_nftables(rig: Rig, services: Sequence[Service]) -> Iterator[None]:
-    """Connection tracking slows down the other ways too, so the table is not left there."""
+    """Set up nftables DNAT. The table is deleted afterwards, because conntrack also slows down the other paths."""
     rules = []
     for service in services:
         to = ", ".join(f"{number} : {address}" for number, address in enumerate(service.servers))
@@ -99,7 +99,7 @@ WAYS = {"Relevo": through_relevo, "nftables": through_nftables, "IPVS": through_
 
 @contextlib.contextmanager
 def taking_frames(rig: Rig, interface: str) -> Iterator[None]:
-    """Let an interface of the director take frames from XDP: a veth does so only where this end has a program too."""
+    """Let a director interface receive frames sent from XDP. A veth does so only if it has an XDP program itself."""
     with rig.inside("director"):
         helper = Generator()
         helper.attach("traffic_pass", socket.if_nametoindex(interface))
@@ -109,7 +109,7 @@ def taking_frames(rig: Rig, interface: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def counting(rig: Rig, *, early: bool) -> Iterator[list[Generator]]:
-    """Count the datagrams that arrive at the servers, and drop them; ``early`` if they come from XDP."""
+    """Count and drop the datagrams that arrive at the servers. Set ``early`` if they are sent from XDP."""
     sinks = []
     for number in (1, 2):
         with rig.inside(f"server-{number}"):

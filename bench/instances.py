@@ -1,6 +1,6 @@
-"""A thousand virtual routers on one interface, beside keepalived: processor time as master and as backup, and a takeover of all.
+"""1 000 VRRP instances on one interface, compared with keepalived: CPU time as master and as backup, and takeover time.
 
-Routers of one interface share numbers where their multicast groups differ.
+Instances on one interface can share a VRID if their multicast groups differ.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from relevo.config import compile_text
 
 COUNT = 1000
 NUMBERS = 250
-"""Routers of one multicast group: a ``virtual_router_id`` has a byte."""
+"""Instances per multicast group, because a ``virtual_router_id`` is one byte."""
 SECONDS = 10.0
 LIMIT_S = 120.0
 ROUTER = """
@@ -53,7 +53,7 @@ def configuration(priority: int, count: int) -> str:
 
 
 def addresses(pair: Pair, node: Node) -> int:
-    """How many virtual addresses a node has."""
+    """Return the number of VIPs that a node holds."""
     with pair.cluster.stage.inside(node.host):
         listed = subprocess.run(["ip", "-4", "-o", "address", "show", "dev", "eth0"], capture_output=True, text=True, check=True)
     return listed.stdout.count(" 10.1")
@@ -69,7 +69,7 @@ def wait_for_all(pair: Pair, node: Node, count: int) -> float:
 
 
 def busy(pair: Pair, node: Node) -> float:
-    """Processor time in milliseconds a second."""
+    """Return the CPU time in ms per second."""
     before = director_cpu_s(pair.cluster, node.host)
     time.sleep(SECONDS)
     return 1000 * (director_cpu_s(pair.cluster, node.host) - before) / SECONDS
@@ -86,9 +86,9 @@ def measure(name: str, keepalived: str, count: int) -> tuple[float, float, float
         pair.start(high)
         wait_for_all(pair, high, count)
         pair.start(low)
-        time.sleep(8.0)  # the second announcements of the takeover
+        time.sleep(8.0)  # wait for the second burst of gratuitous ARP
         master, backup = busy(pair, high), busy(pair, low)
-        assert addresses(pair, low) == 0, f"{name}: the backup has addresses"
+        assert addresses(pair, low) == 0, f"{name}: the backup holds VIPs"
         pair.crash(high)
         return master, backup, wait_for_all(pair, low, count)
     finally:
@@ -100,7 +100,7 @@ def main(rounds: int = 3, count: int = COUNT) -> None:
     if keepalived is None:
         print("instances: keepalived is not installed; nothing to compare with", file=sys.stderr)
         return
-    cases = (("master", "ms/s", "≤ 2.0"), ("backup", "ms/s", "≤ 2.0"), ("takeover of all", "s", "≤ 1.5"))
+    cases = (("master", "ms/s", "≤ 2.0"), ("backup", "ms/s", "≤ 2.0"), ("takeover time", "s", "≤ 1.5"))
     comparisons = [Comparison(f"{count} instances: {what}", unit, "keepalived", bar) for what, unit, bar in cases]
     for _ in range(rounds):
         for name in ("relevo", "keepalived"):

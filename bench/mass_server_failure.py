@@ -1,5 +1,7 @@
-"""Ten thousand real servers that die at once: when the plane has it, whether adverts every 10 ms keep their time meanwhile, and
-what becomes of the mails when the whole daemon is killed right after.
+"""Simultaneous failure of 10 000 real servers.
+
+The benchmark measures when the data plane is updated, whether adverts keep their 10 ms interval in the meantime, and whether the
+email alerts are still delivered if the whole daemon is killed immediately afterwards.
 """
 
 from __future__ import annotations
@@ -56,9 +58,9 @@ vrrp_instance VI {{
 }}
 """
 SO_TIMESTAMPNS = 35
-"""Of Linux; the socket module has no name for it."""
+"""Linux socket option that the socket module does not define."""
 VRRP = 112
-"""Its number as a protocol of IP."""
+"""IP protocol number."""
 
 
 def configuration() -> str:
@@ -73,7 +75,7 @@ def configuration() -> str:
 
 
 class Adverts:
-    """Listens to the adverts on the LAN; ``gaps_s`` are the times between them, by the kernel's clock."""
+    """Captures the adverts on the LAN. ``gaps_s`` holds the intervals between them, from kernel timestamps."""
 
     def __init__(self) -> None:
         self.gaps_s: list[float] = []
@@ -99,7 +101,7 @@ class Adverts:
                 former = at
 
     def stop(self) -> list[float]:
-        """Return the gaps."""
+        """Stop the capture and return the sorted intervals."""
         self._over.set()
         self._thread.join()
         self._sock.close()
@@ -107,7 +109,7 @@ class Adverts:
 
 
 class Rack:
-    """The director, its servers and its mail server in a namespace."""
+    """A network namespace with the director, its real servers and its SMTP server."""
 
     def __init__(self, folder: Path, spaces: NetworkNamespaces) -> None:
         self.folder, self._spaces = folder, spaces
@@ -135,7 +137,7 @@ class Rack:
         return pid
 
     def start(self) -> None:
-        """Start the daemon, in a process group of its own."""
+        """Start the daemon in a new process group."""
         argv = [sys.executable, "-m", "relevo", "run", "-l", "-f", str(self.folder / "conf")]
         argv += ["--run-dir", str(self.folder / "run"), "--state-dir", str(self.folder / "state")]
         with self._spaces.inside("here"), (self.folder / "log").open("ab") as log:
@@ -150,7 +152,7 @@ class Rack:
         return (self.folder / "log").read_text(errors="replace")
 
     def mails(self) -> tuple[int, set[str]]:
-        """Return how many mails have come, and the servers that are down in them."""
+        """Return the number of emails received, and the servers that they report as down."""
         records = servers.inbox_records(self.folder / "mail")
         subjects = [str(message_from_string(record["text"])["Subject"]) for record in records]
         bodies = [record["text"] for record in records]
@@ -159,17 +161,17 @@ class Rack:
 
 
 def wait(what: str, condition: object, pause_s: float = 0.2) -> float:
-    """Wait for ``condition``; return the seconds."""
+    """Wait until ``condition`` is true and return the elapsed seconds."""
     begun = time.monotonic()
     while not condition():  # type: ignore[operator]
         if time.monotonic() - begun > LIMIT_S:
-            raise SystemExit(f"not within {LIMIT_S:g} s: {what}")
+            raise SystemExit(f"timed out after {LIMIT_S:g} s waiting until {what}")
         time.sleep(pause_s)
     return time.monotonic() - begun
 
 
 def in_plane(run: Path) -> int:
-    """Return how many servers the programs choose from. It is read where they read it: a status of so many takes a second."""
+    """Return the number of servers in the eBPF maps. The maps are read directly, as a status request would take a second."""
     services = Map.open(str(pin_folder(run) / "maps" / "services"))
     try:
         return sum(service.server_list & 0xFFFFFFFF for _, service in Slots(services, ServiceValue).copies())
@@ -178,7 +180,7 @@ def in_plane(run: Path) -> int:
 
 
 def main() -> None:
-    """Run once, and print what was measured."""
+    """Run the benchmark once and print the results."""
     spaces = NetworkNamespaces()
     with tempfile.TemporaryDirectory(prefix="r-") as made:
         rack = Rack(Path(made), spaces)
@@ -190,15 +192,15 @@ def main() -> None:
                     os.killpg(rack.daemon.pid, signal.SIGKILL)
                 rack.daemon.wait()
             spaces.close()
-    show(f"{SERVERS} servers of {SERVICES} services die at once", rows, ["what", "measured", "bar"])
+    show(f"{SERVERS} servers of {SERVICES} services fail at once", rows, ["metric", "measured", "target"])
 
 
 def measure(rack: Rack, spaces: NetworkNamespaces) -> list[list[str]]:
-    """Let all servers die, kill the daemon, and start it again."""
+    """Fail all servers, kill the daemon, and restart it."""
     rack.fork(lambda: servers.serve("inbox", "inbox", "127.0.0.1", MAIL_PORT, rack.folder / "mail"))
     alive = rack.fork(lambda: serve(False))
     rack.start()
-    wait("every server was checked", lambda: _all_checked(rack.snapshot()), 1.0)
+    wait("every server has been checked", lambda: _all_checked(rack.snapshot()), 1.0)
     with spaces.inside("lan"):
         usual = Adverts()
         time.sleep(5.0)
@@ -209,7 +211,7 @@ def measure(rack: Rack, spaces: NetworkNamespaces) -> list[list[str]]:
     begun = time.monotonic()
     wait("every server has failed", lambda: rack.log().count("Removing service") >= SERVERS, 0.05)
     noticed = time.monotonic() - begun
-    wait("the plane has it", lambda: in_plane(rack.folder / "run") == 0, 0.01)
+    wait("the data plane is updated", lambda: in_plane(rack.folder / "run") == 0, 0.01)
     applied = time.monotonic() - begun
     during = adverts.stop()
     assert rack.daemon is not None
@@ -218,16 +220,16 @@ def measure(rack: Rack, spaces: NetworkNamespaces) -> list[list[str]]:
     count, down = rack.mails()
     rack.fork(lambda: serve(False))
     rack.start()
-    with contextlib.suppress(SystemExit):  # the table says how many are missing
-        wait("every mail has come", lambda: len(rack.mails()[1]) >= SERVERS, 1.0)
+    with contextlib.suppress(SystemExit):  # on a timeout, the table shows how many are missing
+        wait("all emails have arrived", lambda: len(rack.mails()[1]) >= SERVERS, 1.0)
     mails, reported = rack.mails()
     return [
-        ["every server is out of service after", f"{noticed:.1f} s", ""],
-        ["and out of the plane after", f"{applied:.1f} s", f"{EVERY_S + 1} s"],
-        ["time between adverts before, median and longest", _times(before), ""],
-        ["and meanwhile", _times(during), f"{3 * ADVERTS_S * 1000:.0f} ms"],
-        ["mails when the daemon was killed", f"{count}, about {len(down)} servers", ""],
-        ["mails in the end", f"{mails}, about {len(reported)} servers", f"{SERVERS} servers"],
+        ["time until all servers are down", f"{noticed:.1f} s", ""],
+        ["time until the data plane is updated", f"{applied:.1f} s", f"{EVERY_S + 1} s"],
+        ["advert interval before the failure, median and maximum", _times(before), ""],
+        ["advert interval during the failure", _times(during), f"{3 * ADVERTS_S * 1000:.0f} ms"],
+        ["emails received before the daemon was killed", f"{count}, covering {len(down)} servers", ""],
+        ["emails received in total", f"{mails}, covering {len(reported)} servers", f"{SERVERS} servers"],
     ]
 
 

@@ -1,4 +1,4 @@
-"""Shared by the benchmarks: medians with spread, ratios, a table, a file of results; and what processes take."""
+"""Helpers shared by the benchmarks: medians and ranges, ratios, result tables and files, and process resource usage."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Series:
 
 @dataclass
 class Comparison:
-    """Relevo's values and a peer's, measured in one run, alternating. ``bar`` is the ratio that is expected."""
+    """The values of Relevo and of another program, measured alternately in one run. ``bar`` is the expected ratio."""
 
     name: str
     unit: str
@@ -58,7 +58,7 @@ class Comparison:
 
 
 def in_turn(names: Iterable[str], number: int) -> list[str]:
-    """Return who is measured when in a round: every second one goes backwards, so that nobody always comes after the same one."""
+    """Return the measurement order for a round. Every second round is reversed, so that the order favours no program."""
     return [*names][:: 1 if number % 2 == 0 else -1]
 
 
@@ -66,7 +66,7 @@ def in_turn(names: Iterable[str], number: int) -> list[str]:
 
 
 def processor_time(argv: Sequence[str]) -> tuple[float, int]:
-    """Run a command; return the seconds of processor time that it takes, and its exit status. Other work hardly changes them."""
+    """Run a command and return its CPU time in seconds and its exit status. Other load has little effect on CPU time."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     status = subprocess.run(argv, capture_output=True, check=False).returncode
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -74,8 +74,8 @@ def processor_time(argv: Sequence[str]) -> tuple[float, int]:
 
 
 def cpu_s(pid: int) -> float:
-    """Return the processor time that a process has taken so far, in seconds."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()  # its name may have blanks
+    """Return the CPU time that a process has used so far, in seconds."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()  # the process name may contain spaces
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")  # utime and stime of proc(5)
 
 
@@ -86,7 +86,7 @@ def pids_of(parent: int) -> list[int]:
 
 
 def pss(pid: int) -> int:
-    """Return the proportional set size in bytes: of a page that several processes share, each has its part."""
+    """Return the proportional set size in bytes, which divides each shared page among the processes that map it."""
     for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
         if line.startswith("Pss:"):
             return int(line.split()[1]) * 1024
@@ -104,7 +104,7 @@ def show(title: str, rows: list[list[str]], header: list[str]) -> None:
         print("  " + "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
 
 
-HEADER = ["what", "Relevo: median [min..max]", "peer", "ratio", "bar", "n"]
+HEADER = ["metric", "Relevo: median [min..max]", "compared with", "ratio", "target", "n"]
 
 
 def save(name: str, comparisons: list[Comparison], **more: object) -> None:

@@ -1,9 +1,10 @@
-"""The proxy plane beside HAProxy (mode tcp), a thread each: keep-alive requests, new connections, bulk; alternating, in one run.
+"""The proxy data plane compared with HAProxy (mode tcp), one thread each: keep-alive requests, new connections, bulk.
 
-Relevo runs whole: ``relevo run`` with health checks, and the load through its virtual address. Also here: a gigabyte
-arrives byte-identical, and 10 000 idle connections are held, where the system grants so many descriptors.
+The programs are measured alternately in one run. Relevo runs as a complete daemon with health checks, and the load goes through
+its VIP. The benchmark also verifies that a 1 GB transfer is byte-identical and that 10 000 idle connections stay open, if the
+file descriptor limit allows that many.
 
-``python -m bench.proxy --instructions`` measures requests alone, in short rounds: for a clock that counts instructions.
+``python -m bench.proxy --instructions`` measures only requests, in short rounds. Use it with a clock that counts instructions.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ def start_relevo(rig: Rig) -> subprocess.Popen[bytes]:
 def start_haproxy(rig: Rig) -> subprocess.Popen[bytes]:
     binary = program("haproxy")
     assert binary is not None
-    # HAProxy refuses to start when the system grants it fewer descriptors than maxconn could take
+    # HAProxy refuses to start if the file descriptor limit is too low for maxconn.
     (rig.folder / "haproxy.cfg").write_text(HAPROXY.replace("@MAXCONN@", str(min(15_000, room()))))
     process = rig.start("director", [binary, "-db", "-f", str(rig.folder / "haproxy.cfg")])
     wait_for(rig, HAPROXY_PORT)
@@ -79,7 +80,7 @@ def start_haproxy(rig: Rig) -> subprocess.Popen[bytes]:
 
 
 def room() -> int:
-    """Return how many connections a proxy can hold here: each takes two descriptors."""
+    """Return how many connections a proxy can hold on this host, at two file descriptors each."""
     return resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 2 - 500
 
 
@@ -96,7 +97,7 @@ def wait_for(rig: Rig, port: int) -> None:
 
 
 def digest_through(rig: Rig, port: int) -> tuple[int, str]:
-    """Fetch the big file; return its length and digest."""
+    """Download the large file and return its length and SHA-256 digest."""
     with rig.inside("client"):
         sock = socket.socket()
     sock.connect((VIP, port))
@@ -113,7 +114,7 @@ def digest_through(rig: Rig, port: int) -> tuple[int, str]:
 
 
 def hold_idle(rig: Rig, count: int) -> tuple[int, float, float]:
-    """Open ``count`` connections, leave them for a while, use each again; return (alive, median and worst ms)."""
+    """Open ``count`` connections, leave them idle, then use each; return the number alive and the median and maximum ms."""
     held = []
     for _ in range(count):
         with rig.inside("client"):
@@ -135,10 +136,10 @@ def hold_idle(rig: Rig, count: int) -> tuple[int, float, float]:
 
 
 def compare(rig: Rig, rounds: int, seconds: int, *, bulk: bool) -> list[Comparison]:
-    """Measure the running Relevo and a HAProxy in turn, and print the ratios."""
+    """Measure the running Relevo and HAProxy alternately, and print the ratios."""
     haproxy = start_haproxy(rig)
-    keep = Comparison("requests, kept alive", "/s", "HAProxy", "≥ 1.05")
-    close = Comparison("requests, a connection each", "/s", "HAProxy", "≥ 1.05")
+    keep = Comparison("keep-alive requests", "/s", "HAProxy", "≥ 1.05")
+    close = Comparison("one connection per request", "/s", "HAProxy", "≥ 1.05")
     big = Comparison("bulk", "GB/s", "HAProxy", "≥ 1.9")
     loads = [
         (keep, partial(rig.requests_per_s, seconds=seconds, close=False)),
@@ -152,7 +153,7 @@ def compare(rig: Rig, rounds: int, seconds: int, *, bulk: bool) -> list[Comparis
                 series = comparison.ours if name == "Relevo" else comparison.theirs
                 series.values.append(load(f"http://{VIP}:{PORTS[name]}"))
     rig.end(haproxy)
-    show("Proxy plane beside HAProxy, mode tcp", [comparison.row() for comparison, _ in loads], HEADER)
+    show("Proxy data plane compared with HAProxy, mode tcp", [comparison.row() for comparison, _ in loads], HEADER)
     return [comparison for comparison, _ in loads]
 
 
@@ -177,8 +178,8 @@ def main(rounds: int = 7, *, instructions: bool = False) -> None:
         held = min(IDLE, room())
         alive, median, worst = hold_idle(rig, held)
         memory = sum(pss(pid) for pid in pids_of(relevo.pid)) / 1e6
-        print(f"  {held} idle connections: {alive} answered afterwards, median {median:.2f} ms, worst {worst:.1f} ms")
-        print(f"  PSS of all processes then: {memory:.0f} MB")
+        print(f"  {held} idle connections: {alive} responded afterwards, median {median:.2f} ms, worst {worst:.1f} ms")
+        print(f"  PSS of all processes afterwards: {memory:.0f} MB")
         save("proxy", comparisons, identical=identical, idle=alive)
     finally:
         rig.close()

@@ -1,12 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Questions by UDP at a steady rate, each the first of its flow, as resolvers ask a name server.
+ * Sends UDP queries at a constant rate, each on a new flow, like resolvers that query a name server.
  *
- *     queries serve PORT                            sends every datagram back
- *     queries ask ADDRESS PORT SOURCE RATE SECONDS  prints how many it asked, how many were answered, and the seconds of asking
+ *     queries serve PORT                            echoes every datagram
+ *     queries ask ADDRESS PORT SOURCE RATE SECONDS  prints the queries sent, the replies received, and the seconds of sending
  *
- * SOURCE is the first of SOURCES addresses of this machine. A question has its source in it: an answer counts if it comes to that address,
- * from the service.
+ * SOURCE is the first of SOURCES local addresses. Each query contains its source address. A reply is counted only if it comes
+ * from the service and arrives at that address.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -21,12 +21,12 @@
 #define SOURCES (1 << 22)
 #define BATCH 64
 #define PAUSE_US 1000
-#define PATIENCE_S 1.0 /* for the last answers */
+#define REPLY_TIMEOUT_S 1.0 /* time to wait for the last replies */
 
 static struct datagram {
 	struct sockaddr_in peer;
 	struct iovec vector;
-	in_addr_t words[12]; /* as long as a usual query */
+	in_addr_t words[12]; /* the size of a typical DNS query */
 	_Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof(struct in_pktinfo))];
 } datagrams[BATCH];
 static struct mmsghdr messages[BATCH];
@@ -55,18 +55,18 @@ static int receive(int sock, int flags)
 	return recvmmsg(sock, messages, BATCH, flags, NULL);
 }
 
-static long count_answers(int sock, const struct sockaddr_in *service)
+static long count_replies(int sock, const struct sockaddr_in *service)
 {
-	long right = 0;
+	long valid = 0;
 
 	for (int count; (count = receive(sock, MSG_DONTWAIT)) > 0;)
 		for (struct datagram *d = datagrams; d < datagrams + count; d++)
-			right += d->words[0] == own_address(d)->ipi_addr.s_addr && !memcmp(&d->peer, service, sizeof *service);
-	return right;
+			valid += d->words[0] == own_address(d)->ipi_addr.s_addr && !memcmp(&d->peer, service, sizeof *service);
+	return valid;
 }
 
-/* Asks from `source`, with the buffers that `receive` has described. */
-static void ask(int sock, const struct sockaddr_in *service, in_addr_t source)
+/* Sends a query from `source`, using the buffers that `receive` has set up. */
+static void send_query(int sock, const struct sockaddr_in *service, in_addr_t source)
 {
 	struct datagram *d = datagrams;
 
@@ -77,16 +77,16 @@ static void ask(int sock, const struct sockaddr_in *service, in_addr_t source)
 	sendmsg(sock, &messages[0].msg_hdr, 0);
 }
 
-int main(int count, char **words)
+int main(int count, char **argv)
 {
 	struct sockaddr_in service = {.sin_family = AF_INET};
 	int sock = socket(AF_INET, SOCK_DGRAM, 0);
-	long asked = 0, answered = 0, rate, total;
-	double begun = now(), taken = 0;
+	long sent = 0, answered = 0, rate, total;
+	double started = now(), elapsed = 0;
 
-	setsockopt(sock, SOL_SOCKET, SO_RCVBUFFORCE, &(int){1 << 25}, sizeof(int)); /* the ends lose nothing while they wait for a processor */
+	setsockopt(sock, SOL_SOCKET, SO_RCVBUFFORCE, &(int){1 << 25}, sizeof(int)); /* avoids drops while the process waits for a CPU */
 	if (count == 3) {
-		service.sin_port = htons(atoi(words[2]));
+		service.sin_port = htons(atoi(argv[2]));
 		if (bind(sock, (struct sockaddr *)&service, sizeof service))
 			return perror("bind"), 1;
 		while ((count = receive(sock, MSG_WAITFORONE)) > 0)
@@ -94,20 +94,20 @@ int main(int count, char **words)
 	}
 	if (count != 7)
 		return 2;
-	service.sin_addr.s_addr = inet_addr(words[2]);
-	service.sin_port = htons(atoi(words[3]));
-	rate = atol(words[5]);
-	total = rate * atol(words[6]);
+	service.sin_addr.s_addr = inet_addr(argv[2]);
+	service.sin_port = htons(atoi(argv[3]));
+	rate = atol(argv[5]);
+	total = rate * atol(argv[6]);
 	setsockopt(sock, IPPROTO_IP, IP_PKTINFO, &(int){1}, sizeof(int));
-	while (asked < total || now() - begun < taken + PATIENCE_S) {
-		long due = (now() - begun) * rate;
+	while (sent < total || now() - started < elapsed + REPLY_TIMEOUT_S) {
+		long due = (now() - started) * rate;
 
-		answered += count_answers(sock, &service);
-		if (asked >= due || asked == total)
+		answered += count_replies(sock, &service);
+		if (sent >= due || sent == total)
 			usleep(PAUSE_US);
-		for (int i = 0; i < BATCH && asked < due && asked < total; i++, taken = now() - begun)
-			ask(sock, &service, htonl(ntohl(inet_addr(words[4])) + asked++ % SOURCES));
+		for (int i = 0; i < BATCH && sent < due && sent < total; i++, elapsed = now() - started)
+			send_query(sock, &service, htonl(ntohl(inet_addr(argv[4])) + sent++ % SOURCES));
 	}
-	printf("%ld %ld %.1f\n", asked, answered, taken);
+	printf("%ld %ld %.1f\n", sent, answered, elapsed);
 	return 0;
 }

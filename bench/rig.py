@@ -7,7 +7,7 @@
                              .240     │      10.2.2.0/24
                                       └──── .1 ─────────────── .11  server-2 (nginx)
 
-``.240`` is the virtual address. The servers' only route leads through the director, so that it sees their answers.
+``.240`` is the VIP. The servers' only route leads through the director, so their replies pass through it.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from relevo.lab.namespaces import NetworkNamespaces, await_carrier, bring_up, in
 VIP = "10.1.0.240"
 SERVERS = ("10.2.1.11", "10.2.2.11")
 DIRECT = 8081
-"""Second port of the servers, for the paths that bypass the balancer: it must not translate their answers."""
+"""Second server port, for paths that bypass the load balancer, which must not translate those replies."""
 THIRD = 8082
-"""Third port, for a second balancer that is measured in turn with the first one."""
+"""Third server port, for a second load balancer that is measured alternately with the first."""
 BIG = 1_000_000_000
-"""Bytes of the page ``/big``."""
+"""Size of the page ``/big`` in bytes."""
 
 
 def program(name: str) -> str | None:
-    """Return the path of a program, also from folders that are in root's PATH alone."""
+    """Return the path of a program, also searching the directories that only root has in PATH."""
     return shutil.which(name, path=os.environ["PATH"] + ":/usr/sbin:/sbin")
 
 
@@ -54,7 +54,7 @@ class Rig:
         with self.inside("director"), netlink() as ip:
             ip.addr("add", index=index_of(ip, "c0d"), address=VIP, prefixlen=32)
         with self.inside("client"):
-            # A client that closes first would use its ports up within seconds, and its search for one would be measured.
+            # A client that closes first would exhaust its ports within seconds, and the port search would dominate the result.
             Path("/proc/sys/net/ipv4/tcp_max_tw_buckets").write_text("1000")
         for number, address in enumerate(SERVERS, 1):
             self._join(f"server-{number}", "director", address, f"10.2.{number}.1", f"s{number}")
@@ -78,33 +78,33 @@ class Rig:
             ip.route("add", dst="0.0.0.0/0", gateway=gateway)
 
     def start(self, where: str, argv: list[str]) -> subprocess.Popen[bytes]:
-        """Start a program on a host; ``close`` ends it, and with it what it has started."""
+        """Start a program in a namespace. ``close`` terminates it and its children."""
         with self.inside(where):
             process = subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True)
         self._running.append(process)
         return process
 
     def ask(self, where: str, argv: list[str], timeout: float = 120.0) -> str:
-        """Run a program on a host, and return what it prints."""
+        """Run a program in a namespace and return its standard output."""
         with self.inside(where):
             process = subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         return process.communicate(timeout=timeout)[0]
 
     def requests_per_s(self, url: str, seconds: int, *, close: bool) -> float:
-        """Return how many requests of the client are answered in a second; with ``close`` each has a connection of its own."""
+        """Return the requests per second that the client achieves. With ``close``, each request uses a new connection."""
         argv = ["wrk", "-t1", "-c32", f"-d{seconds}", *(["-H", "Connection: close"] if close else []), f"{url}/"]
-        printed = self.ask("client", argv, timeout=900)  # an emulated machine takes its time
+        printed = self.ask("client", argv, timeout=900)  # an emulated host is slow
         match = re.search(r"Requests/sec:\s+([\d.]+)", printed)
         assert match, "wrk printed no rate"
         return float(match.group(1))
 
     def download_gb_per_s(self, url: str) -> float:
-        """Return how fast the client gets ``/big``."""
+        """Return the rate at which the client downloads ``/big``."""
         argv = ["curl", "-s", "-o", "/dev/null", "-w", "%{speed_download}", f"{url}/big"]
         return float(self.ask("client", argv)) / 1e9
 
     def end(self, process: subprocess.Popen[bytes]) -> None:
-        """End a program, and what it has started."""
+        """Terminate a program and its children."""
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGTERM)
         try:
@@ -115,7 +115,7 @@ class Rig:
         self._running.remove(process)
 
     def start_nginx(self) -> None:
-        """Start a web server on both machines, with one worker each."""
+        """Start nginx with one worker on each server."""
         (self.folder / "index.html").write_text("hello\n")
         for number, address in enumerate(SERVERS, 1):
             folder = self.folder / f"nginx-{number}"
@@ -126,7 +126,7 @@ class Rig:
                 f"{user} worker_processes 1; daemon off; pid {folder}/pid; error_log {folder}/error crit;\n"
                 "worker_rlimit_nofile 60000;\n"
                 "events { worker_connections 30000; }\n"
-                # By default it closes a connection after a thousand requests, and "kept alive" would not be what is measured.
+                # By default nginx closes a connection after 1 000 requests, which would distort the keep-alive results.
                 "http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 1000000000; keepalive_timeout 600s;\n"
                 f"client_body_temp_path {folder}/b; proxy_temp_path {folder}/p; fastcgi_temp_path {folder}/f;\n"
                 f"uwsgi_temp_path {folder}/u; scgi_temp_path {folder}/s;\n"

@@ -1,4 +1,4 @@
-"""``make bench`` runs every benchmark, or one: ``make bench BENCH="--only proxy --quick"``. Ratios go to standard output."""
+"""Run the benchmarks and print their results. ``make bench`` runs all; ``make bench BENCH="--only proxy --quick"`` runs one."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[1]))  # it is run by its path, and some benchmarks use the rigs of tests
+sys.path.insert(0, str(Path(__file__).parents[1]))  # this file runs as a script, and some benchmarks import from tests/
 
 from bench import (
     advert_flood,
@@ -61,11 +61,11 @@ BENCHES = {
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", choices=BENCHES, action="append", help="run only this one; may be repeated")
-    parser.add_argument("--quick", action="store_true", help="fewer rounds")
+    parser.add_argument("--only", choices=BENCHES, action="append", help="run only this benchmark; may be repeated")
+    parser.add_argument("--quick", action="store_true", help="run fewer rounds")
     chosen = parser.parse_args()
     if os.geteuid() != 0:
-        print("bench: the network namespaces need root; without it only 'compile' runs", file=sys.stderr)
+        print("bench: creating network namespaces requires root; only 'compile' will run", file=sys.stderr)
     for name, run in BENCHES.items():
         if (not chosen.only or name in chosen.only) and (os.geteuid() == 0 or name == "compile"):
             print(f"{name} …", file=sys.stderr)

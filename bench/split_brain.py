@@ -1,10 +1,10 @@
-"""Two directors with ``directors``, beside two of keepalived: splits, crashes, false takeovers, and what beats cost.
+"""Two nodes with heartbeats (``directors``) compared with keepalived: split brain, crashes, false takeovers, CPU and memory.
 
     client 1 ─┬─ switch 1 ── trunk ── switch 2 ─┬─ client 2
-              a (priority 150)   ┄┄ cable ┄┄    b (100)
+              a (priority 150)   ┄┄ link ┄┄┄    b (100)
 
-Default timers. Beats take the LAN, but for the rows with a cable. Every 10 ms both clients ask the virtual address who it is, and
-both kernels are asked whether they have it. ``python -m bench.split_brain crashes`` runs one part.
+The timers have their defaults. Heartbeats use the LAN unless a row mentions the dedicated link. Every 10 ms, both clients query
+the VIP for the node's name and both kernels are polled for the VIP. ``python -m bench.split_brain crashes`` runs one part.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ vrrp_sync_group G {{
 """
 RTM_SETLINK, IFLA_PROTINFO = 19, 12
 DISABLED, FORWARDING = 0, 3
-"""States of a port of a bridge. Its machine keeps the carrier."""
+"""Bridge port states. The attached host keeps its carrier in both."""
 
 
 def _program(name: str) -> str:
@@ -80,7 +80,7 @@ def _program(name: str) -> str:
 
 @dataclass
 class Seen:
-    """For how long both had the address, and for each client: who answered in turn, and its longest wait."""
+    """The split-brain duration and, for each client, the sequence of nodes that replied and the longest gap."""
 
     two_s: float = 0.0
     turns: dict[str, str] = field(default_factory=lambda: {"c1": "", "c2": ""})
@@ -92,7 +92,7 @@ class Seen:
 
 
 class Rig:
-    """The network, with ``program`` on both directors. ``beats`` is the network of ``directors``: ``lan``, ``cable`` or none."""
+    """The network, with ``program`` on both nodes. ``beats`` selects the heartbeat path: ``lan``, ``cable`` or none."""
 
     def __init__(self, program: str, beats: str = "lan", more: str = "", file: str = FILE) -> None:
         self.program, self.spaces, self.daemons = program, NetworkNamespaces(), dict[str, subprocess.Popen]()
@@ -143,7 +143,7 @@ class Rig:
 
     @contextlib.contextmanager
     def dropping(self, spaces: str, match: str) -> Iterator[None]:
-        """Have switches drop what goes to the trunk, or directors what comes in."""
+        """Drop matching packets: on a switch those that leave by the trunk, on a node the incoming ones."""
         for space in spaces.split():
             family, hook, way = ("bridge", "forward", 'oifname "trunk"') if space in self.switches else ("inet", "input", "")
             self.nft(space, f"table {family} f {{ chain c {{ type filter hook {hook} priority 0; {way} {match} drop; }}; }}")
@@ -158,7 +158,7 @@ class Rig:
         self._set_port(name, FORWARDING)
 
     def _set_port(self, name: str, state: int) -> None:
-        """Do as ``bridge link set … state``, without the time that a program takes to start."""
+        """Set the port state like ``bridge link set … state``, but without the delay of starting a program."""
         with self.spaces.inside(PORTS[name][0]):
             link = struct.pack("=BxHiII", socket.AF_BRIDGE, 0, socket.if_nametoindex(f"to-{name}"), 0, 0)
         self.switches[PORTS[name][0]].converse(message(RTM_SETLINK, ASK, 1, link + attribute(IFLA_PROTINFO, bytes((state,)))), 1)
@@ -178,14 +178,14 @@ class Rig:
         stem = self.folder / name
         if self.program == "relevo":
             argv = [sys.executable, "-m", "relevo", "run", "--run-dir", f"{stem}.run", "--state-dir", f"{stem}.state"]
-        else:  # a killed one leaves its PID files, and does not start while they exist
+        else:  # a killed keepalived leaves its PID files behind and does not start while they exist
             argv = [_program("keepalived"), "-nP", "-p", f"{stem}{time.time()}.pid", "-r", f"{stem}{time.time()}.vrrp"]
         with self.spaces.inside(name), open(f"{stem}.log", "a") as log:
             self.daemons[name] = subprocess.Popen([*argv, "-l", "-f", f"{stem}.conf"], stdout=log, stderr=log, process_group=0)
 
     def kill(self, name: str) -> None:
         daemon = self.daemons.pop(name)
-        for pid in pids_of(daemon.pid)[::-1]:  # the supervisor last: its workers would say goodbye
+        for pid in pids_of(daemon.pid)[::-1]:  # stop all first, the supervisor last, so that no worker shuts down gracefully
             os.kill(pid, signal.SIGSTOP)
         for pid in pids_of(daemon.pid)[::-1]:
             os.kill(pid, signal.SIGKILL)
@@ -195,7 +195,7 @@ class Rig:
         return "".join(name for name in "ab" if any(a.set.address == VIP for a in self.tables[name].addresses({})))
 
     def takeovers(self) -> int:
-        """Return those of b since the pair has settled: on a busy machine it may have started first."""
+        """Return b's takeovers since the pair settled. Earlier ones are excluded, because b may start first on a busy host."""
         return (self.folder / "b.log").read_text().count("(V) Entering MASTER STATE") - self._early_takeovers
 
     def said(self, name: str) -> str:
@@ -207,7 +207,7 @@ class Rig:
         last_at, now = dict.fromkeys(seen.turns, begun), begun
         while now < begun + seconds:
             for name in ("c1", "c2", "a", "b", "c1", "c2"):
-                with contextlib.suppress(OSError):  # nothing has come, or nobody has the address
+                with contextlib.suppress(OSError):  # no datagram is pending, or no node holds the VIP
                     self._turn(name, seen, last_at, now)
             time.sleep(STEP_S)
             before, now = now, time.monotonic()
@@ -228,10 +228,10 @@ class Rig:
                 sock.sendto(name.encode(), source)
 
     def settle(self, calm_s: float = 6.0) -> None:
-        """Wait until a alone has the address, and by default until its second burst of announcements is over."""
+        """Wait until only a holds the VIP and, by default, until its second burst of gratuitous ARP is over."""
         limit = time.monotonic() + 60
         while self.holders() != "a" or len(self.daemons) < 2 or "Entering" not in (self.folder / "b.log").read_text():
-            assert time.monotonic() < limit, f"{self.program}: the address is at '{self.holders()}'"
+            assert time.monotonic() < limit, f"{self.program}: the VIP is held by '{self.holders()}'"
             time.sleep(0.05)
         for client in ("c1", "c2"):
             self.ip(client, "neighbour flush all")
@@ -251,7 +251,7 @@ class Rig:
         shutil.rmtree(self.folder)
 
 
-YIELD = "witness 10.71.0.52\nwithout_proof yield"
+YIELD = "witness 10.71.0.52\nno_quorum_policy yield"
 VRRP = "ip protocol 112"
 THIRD = "numgen random mod 3 0"
 Fault = Callable[[Rig], contextlib.AbstractContextManager[None]]
@@ -259,29 +259,31 @@ SPLITS: dict[tuple[str, ...], dict[str, Fault]] = {
     ("lan", ""): {
         "only multicast is lost": lambda rig: rig.dropping("s1 s2", "ip daddr 224.0.0.0/4"),
         "a firewall at b drops VRRP": lambda rig: rig.dropping("b", VRRP),
-        "one at both": lambda rig: rig.dropping("a b", VRRP),
-        "one at b drops everything": lambda rig: rig.dropping("b", ""),
-        "one at both drops beats": lambda rig: rig.dropping("a b", "udp dport 8850"),
-        "a's side does not reach b's": lambda rig: rig.dropping("s1", ""),
-        "b's side does not reach a's": lambda rig: rig.dropping("s2", ""),
-        "a third of the packets is lost": lambda rig: rig.dropping("s1 s2", THIRD),
-        "b's machine is paused": lambda rig: rig.paused("b"),
-        "a's machine is paused": lambda rig: rig.paused("a"),
-        "a's daemon alone stands still": lambda rig: rig.stalled("a"),
-        "the trunk is dead": lambda rig: rig.dropping("s1 s2", ""),
+        "firewalls at both nodes drop VRRP": lambda rig: rig.dropping("a b", VRRP),
+        "a firewall at b drops all packets": lambda rig: rig.dropping("b", ""),
+        "firewalls at both nodes drop heartbeats": lambda rig: rig.dropping("a b", "udp dport 8850"),
+        "packets from a's switch to b's are lost": lambda rig: rig.dropping("s1", ""),
+        "packets from b's switch to a's are lost": lambda rig: rig.dropping("s2", ""),
+        "one third of all packets is lost": lambda rig: rig.dropping("s1 s2", THIRD),
+        "b's host is paused": lambda rig: rig.paused("b"),
+        "a's host is paused": lambda rig: rig.paused("a"),
+        "a's daemon is paused": lambda rig: rig.stalled("a"),
+        "the trunk fails": lambda rig: rig.dropping("s1 s2", ""),
     },
-    ("lan", "", FAST): {"a third is lost; advert_int 0.1": lambda rig: rig.dropping("s1 s2", THIRD)},
+    ("lan", "", FAST): {"one third is lost; advert_int 0.1": lambda rig: rig.dropping("s1 s2", THIRD)},
     ("lan", YIELD): {
-        "the trunk is dead; yield, client 2 is witness": lambda rig: rig.dropping("s1 s2", ""),
-        "a's machine is paused; yield": lambda rig: rig.paused("a"),
-        "a's daemon alone stands still; yield": lambda rig: rig.stalled("a"),
+        "the trunk fails; yield, client 2 as witness": lambda rig: rig.dropping("s1 s2", ""),
+        "a's host is paused; yield": lambda rig: rig.paused("a"),
+        "a's daemon is paused; yield": lambda rig: rig.stalled("a"),
     },
     ("cable", ""): {
-        "the trunk is dead; cable": lambda rig: rig.dropping("s1 s2", ""),
-        "a's port is dead; cable": lambda rig: rig.unplugged("a"),
-        "b's port is dead; cable": lambda rig: rig.unplugged("b"),
+        "the trunk fails; dedicated link": lambda rig: rig.dropping("s1 s2", ""),
+        "a's switch port fails; dedicated link": lambda rig: rig.unplugged("a"),
+        "b's switch port fails; dedicated link": lambda rig: rig.unplugged("b"),
     },
-    ("cable", "witness 10.71.0.52", FILE + INSIDE): {"the same for a; sync group, witness": lambda rig: rig.unplugged("a")},
+    ("cable", "witness 10.71.0.52", FILE + INSIDE): {
+        "a's switch port fails; dedicated link, sync group, witness": lambda rig: rig.unplugged("a")
+    },
 }
 
 
@@ -293,7 +295,7 @@ def splits(program: str) -> dict[str, str]:
                 rig.settle()
                 with fault(rig):
                     seen = rig.watch(FAULT_S)
-                rows[name] = f"two {seen.two_s:.2f} s + {rig.watch(2).two_s:.2f} s after, {seen.moves} moves"
+                rows[name] = f"split brain {seen.two_s:.2f} s + {rig.watch(2).two_s:.2f} s after, {seen.moves} moves"
                 print(f"  {program}, {name}: {rows[name]}; {seen}", file=sys.stderr)
     return rows
 
@@ -309,7 +311,7 @@ def crashes(program: str, rounds: int = 30) -> dict[str, str]:
                 gaps.append(time.monotonic() - begun + max(rig.watch(4.5).gap_s.values()) + STEP_S)
                 rig.ip("a", f"address delete {VIP}/24 dev eth0")
             rig.start("a")
-    return {f"gap, {rounds} crashes": f"{statistics.median(gaps):.3f} [{min(gaps):.3f}..{max(gaps):.3f}] s"}
+    return {f"failover time, {rounds} crashes": f"{statistics.median(gaps):.3f} [{min(gaps):.3f}..{max(gaps):.3f}] s"}
 
 
 def loss(program: str, seconds: float) -> dict[str, str]:
@@ -328,7 +330,7 @@ def pauses(program: str, seconds: float) -> dict[str, str]:
             with rig.paused("ab"[number % 2]):
                 time.sleep(0.25)
             time.sleep(random.uniform(0.5, 1.0))
-        return {f"takeovers in {count} pauses of 250 ms, a and b in turn": str(rig.takeovers())}
+        return {f"takeovers in {count} pauses of 250 ms, alternating between a and b": str(rig.takeovers())}
 
 
 def busy(program: str, seconds: float) -> dict[str, str]:
@@ -337,7 +339,7 @@ def busy(program: str, seconds: float) -> dict[str, str]:
         for _ in range(os.cpu_count() or 1):
             burners.callback(burners.enter_context(subprocess.Popen([sys.executable, "-c", "while True: pass"])).kill)
         time.sleep(seconds)
-        return {f"takeovers in {seconds:g} s with busy processors": str(rig.takeovers())}
+        return {f"takeovers in {seconds:g} s with all CPUs busy": str(rig.takeovers())}
 
 
 def cost(program: str, seconds: float = 60.0) -> dict[str, str]:
@@ -353,12 +355,14 @@ def cost(program: str, seconds: float = 60.0) -> dict[str, str]:
             time.sleep(seconds)
             shares = [f"{100 * (spent_s(pids) - spent) / seconds:.2f} %" for pids, spent in zip(nodes, before, strict=True)]
             megabytes = max(sum(map(pss, pids)) for pids in nodes) / 1e6
-            rows[f"master, backup, PSS; {'with' if beats else 'without'} directors"] = f"{', '.join(shares)}, {megabytes:.0f} MB"
+            rows[f"CPU of master and backup, PSS; {'with' if beats else 'without'} heartbeats"] = (
+                f"{', '.join(shares)}, {megabytes:.0f} MB"
+            )
     return rows
 
 
 def _run_first() -> None:
-    """Else what keeps this process waiting would count as a gap. The daemons do not inherit it."""
+    """Use real-time priority, so that scheduling delays do not count as a gap. The daemons do not inherit it."""
     with contextlib.suppress(OSError):
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(1))
 
@@ -376,6 +380,6 @@ def main(calm_s: float = CALM_S, rounds: int = 30, only: tuple[str, ...] = ()) -
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("part", nargs="*", help="splits, crashes, cost, loss, pauses or busy")
-    parser.add_argument("--seconds", type=float, default=CALM_S, help="of each of the last three")
+    parser.add_argument("--seconds", type=float, default=CALM_S, help="duration of each of loss, pauses and busy")
     arguments = parser.parse_args()
     main(arguments.seconds, only=tuple(arguments.part))

@@ -1,11 +1,11 @@
-"""A flood of SYNs from forged addresses, as fast as one core sends them, against a service with a shield, by each method.
+"""A spoofed SYN flood from one CPU core against a service with SYN flood protection, for each forwarding method.
 
-Measured are connections that were established before: the latency of an exchange, in rounds that alternate with quiet ones, and
-losses. Then clients that nobody knows: their first connection, and the second. Last, what the flood left: entries in the table
-of connections, and packets that reached the servers.
+The benchmark first measures the latency and losses of established connections, alternating rounds with and without the flood. It
+then times the first and second connection of unverified clients. Finally it counts the flood's entries in the connection table
+and its packets that reached the servers.
 
-``--crowd``: real connections from a hundred sources, as many as one core opens, without limits and with them.
-``--off``: no shield.
+``--crowd``: open real connections from 100 sources as fast as one core can, with and without per-source limits.
+``--off``: disable the protection.
 """
 
 from __future__ import annotations
@@ -67,14 +67,14 @@ def connect(network: Network, to: Endpoint, source: str = "") -> socket.socket:
 
 
 def exchanges(held: list[socket.socket], seconds: float) -> tuple[list[float], int]:
-    """Send a message on the connections in turn; return the milliseconds until each answer, and how many did not come."""
+    """Exchange a message on each connection in turn; return the latencies in milliseconds and the number of lost replies."""
     times, lost, ends = [], 0, time.monotonic() + seconds
     while time.monotonic() < ends:
         for sock in held:
             begun = time.perf_counter()
             try:
-                sock.sendall(b"question")
-                lost += sock.recv(100) != b"question"
+                sock.sendall(b"test msg")
+                lost += sock.recv(100) != b"test msg"
             except OSError:
                 lost += 1
             times.append((time.perf_counter() - begun) * 1000)
@@ -82,7 +82,7 @@ def exchanges(held: list[socket.socket], seconds: float) -> tuple[list[float], i
 
 
 def reached(network: Network) -> int:
-    """Packets of the flood that reached the servers."""
+    """Return the number of flood packets that reached the servers."""
     with network.inside("servers"):
         listed = subprocess.run(["nft", "list", "table", "ip", "seen"], check=True, capture_output=True, text=True).stdout
     return int(listed.partition("counter packets ")[2].split()[0])
@@ -94,7 +94,7 @@ def measure(network: Network, plane: Plane, method: Forwarding, shield: Shield) 
     entry = ServerEntry(endpoint=Endpoint(server, PORT), forwarding=method)
     assert plane.apply(AddService(ServiceEntry(key=key, shield=shield)), AddServer(key, entry)) == []
     instance, _ = plane.plane.open()
-    for known in [*instance.maps["proofs"].keys()]:  # the clients of the method before are strangers again
+    for known in [*instance.maps["proofs"].keys()]:  # forget the clients that were verified for the previous method
         instance.maps["proofs"].delete(known)
     held = [connect(network, key.endpoint) for _ in range(HELD)]
     before = reached(network)
@@ -130,7 +130,7 @@ def measure(network: Network, plane: Plane, method: Forwarding, shield: Shield) 
         f"{statistics.median(second):.4f}, {max(second):.2f} s",
         f"{left:,}",
         f"{opened:,}",
-        f"{reached(network) - before:,}" if method is not Forwarding.FULLNAT else "-",  # they see the director's address
+        f"{reached(network) - before:,}" if method is not Forwarding.FULLNAT else "-",  # the source is the director
     ]
     for sock in held:
         sock.close()
@@ -140,7 +140,7 @@ def measure(network: Network, plane: Plane, method: Forwarding, shield: Shield) 
 
 
 def crowd(network: Network, plane: Plane, shield: Shield) -> list[str]:
-    """Have a hundred sources open connections; return how many they got, and how others fare meanwhile."""
+    """Open connections from 100 sources; return a row with their success rate and the effect on other clients."""
     calm, busy = (ServiceKey(Protocol.TCP, Endpoint(VIRTUAL, port)) for port in (PORT, CROWDED))
     for key in (calm, busy):
         entry = ServerEntry(endpoint=Endpoint("10.2.0.11", key.endpoint.port))
@@ -177,7 +177,7 @@ def crowd(network: Network, plane: Plane, shield: Shield) -> list[str]:
 
 @contextmanager
 def crowding(network: Network) -> Iterator[list[float]]:
-    """Have the sources open connections meanwhile; the list then has how many they tried and got, and the seconds."""
+    """Run the connection flood in the context. Afterwards the list holds its attempts, its successes and the seconds."""
     argv = ["taskset", "-c", "1", str(native("connection_flood")), VIRTUAL, str(CROWDED), "10.7.100.1", str(SOURCES)]
     with network.inside("client"):
         process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
@@ -190,7 +190,7 @@ def crowding(network: Network) -> Iterator[list[float]]:
 
 
 def change_often(plane: Plane, key: ServiceKey, shield: Shield) -> float:
-    """Change the limits of a service a thousand times, and put them back; return the seconds that it took."""
+    """Change the limits of a service 1 000 times, restore them, and return the elapsed seconds."""
     begun = time.monotonic()
     for number in range(1, 1001):
         other = replace(shield, src_conn_rate=number, src_conn_burst=number)
@@ -200,7 +200,7 @@ def change_often(plane: Plane, key: ServiceKey, shield: Shield) -> float:
 
 
 def ask_once(network: Network, to: Endpoint, source: str) -> float:
-    """Exchange a byte on a new connection; return the seconds that it took."""
+    """Exchange one byte on a new connection and return the elapsed seconds."""
     begun = time.monotonic()
     with network.socket("client") as sock:
         sock.bind((source, 0))
@@ -211,7 +211,7 @@ def ask_once(network: Network, to: Endpoint, source: str) -> float:
 
 
 def unwrap() -> None:
-    """Take the outer header off what comes to this namespace in a tunnel: the kernel may have no device that does it."""
+    """Decapsulate tunnelled packets in this namespace with an eBPF program, because the kernel may have no tunnel device."""
     opened = Object(compiled("decap"))
     opened.load()
     add_filter(socket.if_nametoindex("eth0"), opened.program_descriptors()["unwrap"])
@@ -219,7 +219,7 @@ def unwrap() -> None:
 
 
 def prepare(network: Network) -> None:
-    """Count the flood at the servers, and have them take packets for the virtual address."""
+    """Configure the servers to accept packets for the VIP and to count the flood packets."""
     with network.inside("servers"):
         subprocess.run(["nft", "-f", "-"], input=COUNTER, text=True, check=True)
         unwrap()
@@ -250,17 +250,17 @@ def main(*options: str) -> None:
                     for limits in (Shield(), Shield(src_conn_rate=5, src_conn_burst=5, src_conn_cur=1000)):
                         rows.append(crowd(network, plane, limits))
                 header = [
-                    "new connections a second for each",
-                    "tried",
+                    "limit per source and second",
+                    "attempted",
                     "served",
                     "refused",
                     "established lost",
-                    "their latency ÷ quiet",
-                    "others: median, worst",
-                    "1000 other limits",
+                    "their latency ÷ baseline",
+                    "other clients: median, worst",
+                    "1000 limit changes",
                 ]
                 server.terminate()
-                show("A hundred sources that open connections", rows, header)
+                show("Connection flood from 100 sources", rows, header)
                 return
             for method in Forwarding:
                 direct = method in (Forwarding.DR, Forwarding.TUN)
@@ -281,15 +281,15 @@ def main(*options: str) -> None:
         "method",
         "flood",
         "lost",
-        "quiet",
-        "latency ÷ quiet: median, 99 %",
+        "baseline latency",
+        "latency ÷ baseline: median, p99",
         "first connection: median, worst",
-        "second",
-        "entries",
+        "second connection",
+        "table entries",
         "opened",
-        "at servers",
+        "packets at servers",
     ]
-    show("A flood of SYNs and a shield" if shield.syn_proof is not None else "The same without a shield", rows, header)
+    show("SYN flood with SYN challenge" if shield.syn_proof is not None else "SYN flood without protection", rows, header)
     save("shield", [], rows=rows)
 
 

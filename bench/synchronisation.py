@@ -1,7 +1,7 @@
-"""Connection synchronisation on the ebpf plane: lost connections and gap of a hand-over and of a crash, duration of a full sync.
+"""Connection sync on the eBPF data plane: lost connections and gap in a planned failover and a crash; time of a full sync.
 
-No peer can be measured beside it: IPVS has no full sync, and keepalived no planned hand-over. The rig is the article's cluster in
-namespaces, with real connections to nginx and real datagrams.
+There is no program to compare with, because IPVS has no full sync and keepalived has no planned failover. The benchmark runs the
+two-node NAT example in network namespaces, with real connections to nginx and real datagrams.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ virtual_server 192.168.6.240 5353 {
 }
 """
 PORTS = 1000
-"""Source ports of each client address."""
+"""Source ports per client address."""
 
 
 def files(folder: Path) -> list[str]:
     key = folder / "key"
-    key.write_text("of the benchmark, and of no other use")
+    key.write_text("a sync key for this benchmark and nothing else")
     key.chmod(0o600)
     written = []
     for name in ("master.conf", "backup.conf"):
@@ -61,7 +61,7 @@ def wait_until(condition: Callable[[], bool], limit_s: float, what: str) -> floa
     begun = time.monotonic()
     while not condition():
         if time.monotonic() - begun > limit_s:
-            raise TimeoutError(f"not within {limit_s} s: {what}")
+            raise TimeoutError(f"timed out after {limit_s} s waiting until {what}")
         time.sleep(0.02)
     return time.monotonic() - begun
 
@@ -84,7 +84,9 @@ class Bench:
         return bool(snapshot.balancer and snapshot.balancer.sync and snapshot.balancer.sync.in_sync)
 
     def settle(self, master: Host, backup: Host) -> None:
-        wait_until(lambda: self.state(master) == "MASTER" and self.state(backup) == "BACKUP", 60, "one master, one backup")
+        wait_until(
+            lambda: self.state(master) == "MASTER" and self.state(backup) == "BACKUP", 60, "there is one master and one backup"
+        )
         wait_until(lambda: self.in_sync(backup), 60, "the backup is in sync")
 
     def relevo(self, director: Host, *words: str) -> None:
@@ -93,7 +95,7 @@ class Bench:
 
     @contextmanager
     def held(self, number: int, what: str) -> Iterator[None]:
-        """Hold connections while the context lasts; print how many were lost, and the longest time without an answer."""
+        """Keep connections open during the context; print how many were lost and the longest gap between responses."""
         sockets = self.client.hold(WEB, number)
         prober = Prober(self.client, WEB, 0.002)
         with prober.running():
@@ -109,23 +111,23 @@ class Bench:
         print(f"{what}: {len(sockets) - alive} of {len(sockets)} connections lost, gap {gap:.1f} ms", flush=True)
 
     def hand_over(self, number: int) -> None:
-        with self.held(number, "planned hand-over"):
+        with self.held(number, "planned failover"):
             self.relevo(self.first, "failover", "VI_1")
         self.settle(self.second, self.first)
-        with self.held(number, "and back"):
+        with self.held(number, "failback"):
             self.relevo(self.first, "failover", "--back", "VI_1")
-            wait_until(lambda: self.state(self.first) == "MASTER", 30, "it is master again")
+            wait_until(lambda: self.state(self.first) == "MASTER", 30, "the first node is master again")
         self.settle(self.first, self.second)
 
     def crash(self, number: int) -> None:
         with self.held(number, "crash (3 advert intervals of 1 s)"):
             self.cluster.crash_director(self.first)
-            wait_until(lambda: self.state(self.second) == "MASTER", 30, "takeover")
+            wait_until(lambda: self.state(self.second) == "MASTER", 30, "the backup takes over")
         self.cluster.revive_director(self.first)
         self.settle(self.first, self.second)
 
     def open_flows(self, number: int) -> None:
-        """Send three datagrams from each of ``number`` client ports: real entries with a timeout of five minutes."""
+        """Send three datagrams from each of ``number`` client ports, which creates entries with a timeout of five minutes."""
         with self.cluster.stage.inside(self.cluster.topology.client):
             raw = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
         target = socket.inet_aton(DATAGRAMS.address)
@@ -143,39 +145,39 @@ class Bench:
         self.open_flows(number)
         state = self.sync(self.first)
         assert state is not None
-        print(f"{state.local} connections on the master, made in {time.monotonic() - begun:.1f} s", flush=True)
+        print(f"{state.local} connections on the master, created in {time.monotonic() - begun:.1f} s", flush=True)
         wait_until(lambda: self.in_sync(self.second), 30, "the backup is in sync")
-        self._show("followed while they were made", self.second)
+        self._show("incremental sync", self.second)
         self.cluster.stop_director(self.second)
         begun = time.monotonic()
         self.cluster.start_director(self.second)
         answers = time.monotonic() - begun
-        wait_until(lambda: self.in_sync(self.second), 60, "in sync")
+        wait_until(lambda: self.in_sync(self.second), 60, "the backup is in sync")
         took = time.monotonic() - begun
-        print(f"backup restarted with an empty table: in sync {took:.2f} s after its start ({answers:.2f} s until it answered)")
+        print(f"backup restarted with an empty table: in sync {took:.2f} s after its start ({answers:.2f} s until it responded)")
         self._show("resync", self.second)
 
     def preempt(self) -> None:
         self.cluster.stop_director(self.first)
-        wait_until(lambda: self.state(self.second) == "MASTER", 30, "takeover")
+        wait_until(lambda: self.state(self.second) == "MASTER", 30, "the backup takes over")
         begun = time.monotonic()
         self.cluster.start_director(self.first)
-        wait_until(lambda: self.in_sync(self.first) or self.state(self.first) == "MASTER", 60, "in sync")
+        wait_until(lambda: self.in_sync(self.first) or self.state(self.first) == "MASTER", 60, "the first node is in sync")
         synced, was = time.monotonic() - begun, self.state(self.first)
-        wait_until(lambda: self.state(self.first) == "MASTER", 60, "it takes over")
+        wait_until(lambda: self.state(self.first) == "MASTER", 60, "the first node takes over")
         took = time.monotonic() - begun
-        print(f"the preferred master returned: in sync after {synced:.2f} s, {was} then; took over after {took:.2f} s")
+        print(f"preferred master restarted: in sync after {synced:.2f} s in state {was}; took over after {took:.2f} s")
         self._show("preempt_when_synced", self.first)
 
     def _show(self, what: str, director: Host) -> None:
         state = self.sync(director)
         assert state is not None
-        seen = f"{state.received} connections from the other, {state.entries_received} entries, refused {state.refused}"
+        seen = f"{state.received} connections from the peer, {state.entries_received} entries, refused {state.refused}"
         print(f"  {what}: {seen}")
 
 
 def main(held: int, flows: int) -> None:
-    """Hold ``held`` connections through a hand-over and a crash; time a full sync of ``flows`` connections."""
+    """Keep ``held`` connections open through a planned failover and a crash, and time a full sync of ``flows`` connections."""
     with tempfile.TemporaryDirectory() as folder:
         named = files(Path(folder))
         with Cluster(plan([(file, compile_file(file).configuration) for file in named]), Namespaces()) as cluster:

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Sends SYNs from random addresses in 11.0.0.0/8 as fast as one core can: syns INTERFACE FROM_MAC TO_MAC ADDRESS PORT. At SIGTERM it
- * prints how many it has sent, and the seconds that it took.
+ * Sends SYNs from random addresses in 11.0.0.0/8 as fast as one CPU core can: syns INTERFACE FROM_MAC TO_MAC ADDRESS PORT. On
+ * SIGTERM, the program prints the number of packets sent and the elapsed seconds.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -28,14 +28,14 @@ struct frame {
 	struct tcphdr tcp;
 } __attribute__((packed));
 
-static volatile sig_atomic_t ended;
+static volatile sig_atomic_t stopped;
 
-static void end(int number)
+static void stop(int number)
 {
-	ended = 1;
+	stopped = 1;
 }
 
-/* `sum` and the words of `data`, each in the order of the network. */
+/* Adds the 16-bit words of `data`, read in network byte order, to `sum`. */
 static uint32_t sum(uint32_t sum, const void *data, int words)
 {
 	const uint8_t *bytes = data;
@@ -46,9 +46,9 @@ static uint32_t sum(uint32_t sum, const void *data, int words)
 	return sum;
 }
 
-static uint16_t checksum(uint32_t begun, const void *data, int words)
+static uint16_t checksum(uint32_t initial, const void *data, int words)
 {
-	uint32_t all = sum(begun, data, words);
+	uint32_t all = sum(initial, data, words);
 
 	while (all >> 16)
 		all = (all & 0xffff) + (all >> 16);
@@ -85,38 +85,38 @@ static void forge(struct frame *f)
 	f->tcp.check = checksum(sum(IPPROTO_TCP + sizeof(f->tcp), &f->ip.saddr, 4), &f->tcp, sizeof(f->tcp) / 2);
 }
 
-int main(int count, char **words)
+int main(int count, char **argv)
 {
 	struct sockaddr_ll at = {.sll_family = AF_PACKET, .sll_halen = 6};
 	int sock = socket(AF_PACKET, SOCK_RAW, 0), one = 1, i, done;
 	struct frame frames[BATCH] = {};
 	struct mmsghdr messages[BATCH] = {};
 	struct iovec parts[BATCH];
-	struct timespec begun, now;
+	struct timespec started, now;
 	uint64_t sent = 0;
 
 	if (count != 6 || sock < 0)
 		return 2;
-	at.sll_ifindex = if_nametoindex(words[1]);
+	at.sll_ifindex = if_nametoindex(argv[1]);
 	setsockopt(sock, SOL_PACKET, PACKET_QDISC_BYPASS, &one, sizeof(one));
-	signal(SIGTERM, end);
+	signal(SIGTERM, stop);
 	for (i = 0; i < BATCH; i++) {
 		struct frame *f = &frames[i];
 
-		read_mac(f->from, words[2]);
-		read_mac(f->to, words[3]);
+		read_mac(f->from, argv[2]);
+		read_mac(f->to, argv[3]);
 		f->kind = htons(ETHERTYPE_IP);
 		f->ip = (struct iphdr){.version = 4, .ihl = 5, .tot_len = htons(sizeof(f->ip) + sizeof(f->tcp)), .ttl = 64,
-				       .protocol = IPPROTO_TCP, .daddr = inet_addr(words[4])};
-		f->tcp.dest = htons(atoi(words[5]));
+				       .protocol = IPPROTO_TCP, .daddr = inet_addr(argv[4])};
+		f->tcp.dest = htons(atoi(argv[5]));
 		f->tcp.doff = 5;
 		f->tcp.syn = 1;
 		f->tcp.window = htons(64240);
 		parts[i] = (struct iovec){f, sizeof(*f)};
 		messages[i].msg_hdr = (struct msghdr){.msg_name = &at, .msg_namelen = sizeof(at), .msg_iov = &parts[i], .msg_iovlen = 1};
 	}
-	clock_gettime(CLOCK_MONOTONIC, &begun);
-	while (!ended) {
+	clock_gettime(CLOCK_MONOTONIC, &started);
+	while (!stopped) {
 		for (i = 0; i < BATCH; i++)
 			forge(&frames[i]);
 		done = sendmmsg(sock, messages, BATCH, 0);
@@ -124,6 +124,6 @@ int main(int count, char **words)
 			sent += done;
 	}
 	clock_gettime(CLOCK_MONOTONIC, &now);
-	printf("%llu %.3f\n", (unsigned long long)sent, now.tv_sec - begun.tv_sec + (now.tv_nsec - begun.tv_nsec) / 1e9);
+	printf("%llu %.3f\n", (unsigned long long)sent, now.tv_sec - started.tv_sec + (now.tv_nsec - started.tv_nsec) / 1e9);
 	return 0;
 }

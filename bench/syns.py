@@ -1,4 +1,4 @@
-"""A flood of SYNs from forged addresses (syns.c)."""
+"""SYN flood from spoofed addresses (syns.c)."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from relevo.lab.namespaces import index_of, netlink
 from relevo.model import Endpoint
 
 FLOODED = "11.0.0.0/8"
-"""Where it comes from."""
+"""The flood's source prefix."""
 
 
 class Flood:
-    """A process on a core of its own that sends SYNs while it is on, from interface ``near`` to ``far``, its other end."""
+    """A process on a dedicated CPU core that sends SYNs from the interface ``near`` to its veth peer ``far``."""
 
     def __init__(
         self, inside: Callable[[str], AbstractContextManager[Any]], near: tuple[str, str], far: tuple[str, str], to: Endpoint

@@ -1,9 +1,9 @@
-"""The eBPF plane beside the kernel's IPVS, on a kernel that has both; run as root on a machine used for nothing else.
+"""The eBPF data plane compared with IPVS. Run as root on an otherwise idle host whose kernel supports both.
 
     python -m bench.vs_ipvs [--rounds N] [--instructions]
 
-With ``--instructions`` guest time counts instructions, a nanosecond each (QEMU's ``-icount shift=0`` on one CPU). The cost that
-a path adds to plain routing is then exact, whatever the load of the host.
+Use ``--instructions`` in a guest whose clock advances one nanosecond per instruction (QEMU's ``-icount shift=0`` with one CPU).
+The cost that a path adds to plain routing is then exact, regardless of the load on the host.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from bench.measure import in_turn
 from bench.rig import DIRECT, SERVERS, THIRD, VIP, Rig
 from relevo.model import Protocol
 
-KINDS = {"keep": "requests/s, kept alive", "close": "requests/s, a connection each"}
+KINDS = {"keep": "keep-alive requests/s", "close": "requests/s, one connection per request"}
 PORTS = {"IPVS": THIRD, "Relevo": 80}
 
 
 def measure(rig: Rig, rounds: int, seconds: int) -> dict[str, dict[str, list[float]]]:
-    """Measure every kind on every path; one server behind each, as plain routing has."""
+    """Measure each kind of request on each path. Every path has one server, because plain routing has only one."""
     values: dict[str, dict[str, list[float]]] = {path: {kind: [] for kind in KINDS} for path in ("routing", *PORTS)}
     for number in range(rounds):
         for path in in_turn(values, number):
@@ -44,9 +44,9 @@ def measure(rig: Rig, rounds: int, seconds: int) -> dict[str, dict[str, list[flo
 
 def show_instructions(median: dict[str, dict[str, float]]) -> None:
     for kind in KINDS:
-        cost = {path: 1e9 / median[path][kind] for path in median}  # a second has 10⁹ instructions
+        cost = {path: 1e9 / median[path][kind] for path in median}  # 10⁹ instructions per guest second
         added = {path: cost[path] - cost["routing"] for path in PORTS}
-        print(f"  instructions a request ({kind}): " + ", ".join(f"{path} {cost[path]:.0f}" for path in cost), end="")
+        print(f"  instructions per request ({kind}): " + ", ".join(f"{path} {cost[path]:.0f}" for path in cost), end="")
         print(f"; added: IPVS {added['IPVS']:.0f}, Relevo {added['Relevo']:.0f}, ratio {added['Relevo'] / added['IPVS']:.3f}")
 
 
@@ -58,7 +58,7 @@ def main() -> None:
     parser.add_argument("--instructions", action="store_true")
     chosen = parser.parse_args()
     if os.geteuid() != 0 or not has_ipvs():
-        sys.exit("needs root and IPVS")
+        sys.exit("this benchmark requires root and IPVS")
     rig = Rig(big=False)
     try:
         allow_forwarding(rig)

@@ -1,5 +1,7 @@
-"""The web worker with ten thousand servers: a scrape, first paint of the dashboard, processor, memory. And what it costs VRRP:
-the failover gap at 10 ms adverts with the dashboard open, ten scrapes a second and a thousand idle event streams.
+"""The web process with 10 000 servers: scrape time, first paint of the dashboard, CPU and memory.
+
+The benchmark also measures the effect on VRRP: the failover time at an advert interval of 10 ms, with the dashboard open, ten
+scrapes per second and 1 000 idle event streams.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ WEB = "web {\n    listen 127.0.0.1\n}\n"
 
 
 def get(path: str) -> tuple[float, int]:
-    """Return how long an answer took, in seconds, and its bytes."""
+    """Request a path and return the response time in seconds and the size in bytes."""
     begun = time.perf_counter()
     with urllib.request.urlopen(f"http://{ADDRESS[0]}:{ADDRESS[1]}{path}", timeout=30) as answer:
         size = len(answer.read())
@@ -44,7 +46,7 @@ def get(path: str) -> tuple[float, int]:
 
 
 class _Stage:
-    """What ``browser`` wants of a cluster."""
+    """The part of the cluster interface that ``browser`` uses."""
 
     def __init__(self, spaces: NetworkNamespaces) -> None:
         self.stage = self
@@ -55,7 +57,7 @@ class _Stage:
 
 
 def pages() -> list[list[str]]:
-    """Measure the worker with ten thousand servers."""
+    """Measure the web process with 10 000 servers."""
     spaces = NetworkNamespaces()
     with tempfile.TemporaryDirectory(prefix="r-") as made:
         folder = Path(made)
@@ -76,7 +78,7 @@ def pages() -> list[list[str]]:
             with spaces.inside("here"):
                 scrapes = []
                 for _ in range(7):
-                    time.sleep(1.5)  # until the last answer is old
+                    time.sleep(1.5)  # let the cached response expire
                     seconds, size = get("/metrics")
                     scrapes.append(seconds)
             before = {role: cpu_s(worker) for role, worker in workers.items()}
@@ -99,18 +101,18 @@ def pages() -> list[list[str]]:
     parts = ", ".join(f"{role} {100 * idle[role]:.0f} → {100 * share:.0f} %" for role, share in busy.items())
     return [
         [
-            "a scrape, median and longest of 7",
+            "scrape, median and maximum of 7",
             f"{statistics.median(scrapes):.2f}, {max(scrapes):.2f} s, {size / 1e6:.1f} MB",
             "1 s",
         ],
         ["first paint of the dashboard", f"{painted / 1000:.2f} s", "2 s"],
-        ["processor without and with the dashboard open", parts, ""],
-        ["memory of the web worker, proportional", f"{memory:.0f} MB", ""],
+        ["CPU without and with the dashboard open", parts, ""],
+        ["memory of the web process (PSS)", f"{memory:.0f} MB", ""],
     ]
 
 
 def _workers(run_dir: Path) -> dict[str, int]:
-    """Wait until every server was checked; return the workers by role."""
+    """Wait until every server has been checked, and return the PIDs by role."""
     ends = time.monotonic() + 120
     while time.monotonic() < ends:
         time.sleep(1)
@@ -121,14 +123,14 @@ def _workers(run_dir: Path) -> dict[str, int]:
         servers = [server for service in snapshot.balancer.services for server in service.servers]
         if len(servers) == SERVERS and all(check.last_at for server in servers for check in server.checks):
             return {worker.role: worker.pid for worker in snapshot.workers} | {"supervisor": snapshot.pid}
-    raise SystemExit("the servers are not checked")
+    raise SystemExit("timed out waiting until every server has been checked")
 
 
-# -- what it costs VRRP -----------------------------------------------------------------------------------------------
+# -- effect on VRRP ---------------------------------------------------------------------------------------------------
 
 
 def _crowd(pair: Pair) -> int:
-    """Crowd the node that takes over, until killed."""
+    """Fork a process that puts load on the backup's web server until it is killed."""
     with pair.cluster.stage.inside(pair.nodes[1].host):
         pid = os.fork()
         if pid == 0:
@@ -174,14 +176,14 @@ def _round(crowded: bool) -> float:
 
 
 def main(rounds: int = 7) -> None:
-    """Run, and print the tables."""
-    show(f"The web worker, {SERVERS} servers", pages(), ["what", "measured", "bar"])
-    gaps = Comparison(f"gap of a crash, adverts every 10 ms, {STREAMS} streams", "ms", "without", "≤ 1.05")
+    """Run the benchmark and print the tables."""
+    show(f"Web process with {SERVERS} servers", pages(), ["metric", "measured", "target"])
+    gaps = Comparison(f"crash, adverts every 10 ms, {STREAMS} streams", "ms", "no load", "≤ 1.05")
     for number in range(rounds):
         for crowded in (True, False):
-            print(f"    gap, round {number + 1} of {rounds}, {'crowded' if crowded else 'quiet'}", file=sys.stderr)
+            print(f"    failover, round {number + 1} of {rounds}, {'with load' if crowded else 'no load'}", file=sys.stderr)
             (gaps.ours if crowded else gaps.theirs).values.append(_round(crowded))
-    show("VRRP beside a crowded dashboard", [gaps.row()], HEADER)
+    show("Failover time with the dashboard under load", [gaps.row()], HEADER)
 
 
 if __name__ == "__main__":

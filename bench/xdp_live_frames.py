@@ -1,7 +1,7 @@
-"""The benchmarks' own programs, and frames sent from XDP without a socket (BPF_F_TEST_XDP_LIVE_FRAMES, Linux 5.18).
+"""Compiles the benchmarks' C programs, and sends frames from XDP without a socket (BPF_F_TEST_XDP_LIVE_FRAMES, Linux 5.18).
 
-A socket costs the sender more than a packet costs the balancer. Frames from XDP cost next to nothing, so that what is measured is
-the balancer.
+Sending a packet through a socket costs more than load-balancing it. Frames from XDP cost almost nothing, so the result reflects
+the load balancer.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ LIVE_FRAMES, XDP, DRIVER = 2, 37, 4
 
 
 class LiveRunAttr(syscall._TestRunAttr):
-    """A test run with the last fields of its ``union bpf_attr``, which only live frames need."""
+    """Test-run attributes extended by the last fields of ``union bpf_attr``, which only live frames need."""
 
     _fields_ = [
         ("ctx_out", ctypes.c_uint64),
@@ -51,12 +51,12 @@ class Traffic(ctypes.LittleEndianStructure):
     ]
 
 
-_folder = tempfile.TemporaryDirectory(prefix="relevo-bench-")  # which is removed at the end
+_folder = tempfile.TemporaryDirectory(prefix="relevo-bench-")  # removed at exit
 
 
 @cache
 def compiled(name: str) -> Path:
-    """Compile a program of this folder; return its object."""
+    """Compile a BPF program of this directory and return the path of its object file."""
     target = Path(_folder.name) / f"{name}.o"
     subprocess.run([*compiler(), *FLAGS, f"-I{SOURCES}", "-c", str(HERE / f"{name}.bpf.c"), "-o", str(target)], check=True)
     return target
@@ -64,7 +64,7 @@ def compiled(name: str) -> Path:
 
 @cache
 def native(name: str) -> Path:
-    """Compile a program of this folder for the machine itself; return it."""
+    """Compile a C program of this directory for the host and return the path of the executable."""
     target = Path(_folder.name) / name
     command = ["cc"] if shutil.which("cc") else [sys.executable, "-m", "ziglang", "cc"]
     subprocess.run([*command, "-O2", "-Wall", "-o", str(target), str(HERE / f"{name}.c")], check=True)
@@ -72,7 +72,7 @@ def native(name: str) -> Path:
 
 
 class Generator:
-    """The programs of traffic.bpf.c, loaded with a separate plan."""
+    """The programs of traffic.bpf.c, loaded with their own ``plan`` map."""
 
     def __init__(self) -> None:
         self._object = Object(compiled("traffic"))
@@ -81,17 +81,17 @@ class Generator:
         maps = self._object.map_descriptors()
         plans = Map(maps.pop("plans"))
         self._memory = plans.mapped()
-        for descriptor in (plans.descriptor, *maps.values()):  # the programs and the mapping hold the maps
+        for descriptor in (plans.descriptor, *maps.values()):  # the programs and the mapping keep the maps alive
             os.close(descriptor)
         self.plan = Traffic.from_buffer(self._memory)
         self._links: list[int] = []
 
     def attach(self, program: str, interface: int) -> None:
-        """Put a program on an interface of this namespace."""
+        """Attach an XDP program to an interface in the current namespace."""
         self._links.append(syscall.link_create(self.programs[program], interface, XDP, DRIVER))
 
     def attach_tc(self, program: str, interface: int) -> None:
-        """Put a program at TC ingress of an interface of this namespace; it stays as long as the interface."""
+        """Attach a program at TC ingress of an interface in the current namespace. It stays until the interface is deleted."""
         add_filter(interface, self.programs[program])
 
     def send(self, program: str, frame: bytes, count: int) -> None:

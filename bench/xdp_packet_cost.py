@@ -1,7 +1,7 @@
-"""What a packet of an established flow costs in the XDP program, by test-run repeat: translated (NAT), and in a tunnel (IPIP).
+"""Cost per packet of an established flow in the XDP program, with NAT and with IPIP, measured by repeated BPF test runs.
 
-``same`` hits one flow again and again among 1, 10 000 and 1 000 000; ``round`` goes round all of them in scattered order, so that
-every packet meets memory that no cache has. Also 1 000 services of 10 servers, and how long a weight takes.
+``same`` repeats one flow in a table of 1, 10 000 or 1 000 000 flows. ``round`` visits all flows in scattered order, so that every
+packet causes a cache miss. The benchmark also covers 1 000 services of 10 servers and times a weight change.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ REPEAT = 1_000_000
 ROUNDS = 9
 XDP_DROP, XDP_TX = 1, 3
 STEPS = {1: 0, 1000: 389, 10_000: 7919, 1_000_000: 618_033}
-"""From one flow to the next: coprime to their number, so that every flow has its turn before one comes again."""
+"""Stride between flows, by flow count. It is coprime to the count, so every flow is visited before any repeats."""
 
 
 class Plan(ctypes.LittleEndianStructure):
@@ -73,7 +73,7 @@ def measure(flows: int, count: int = 1, servers: int = 1, forwarding: Forwarding
     instance, table = plane.open()
     first = table.services[ServiceKey(Protocol.UDP, Endpoint("10.1.0.1", 53))].servers[0]
     bench = Object(compiled("xdp_packet_cost"))
-    bench.reuse({name: shared.descriptor for name, shared in instance.maps.items()})  # the programs work on the plane's own table
+    bench.reuse({name: shared.descriptor for name, shared in instance.maps.items()})  # share the data plane's maps
     bench.load()
     programs = bench.program_descriptors()
     plan = Plan.from_buffer(Map(bench.map_descriptors()["plans"]).mapped())
@@ -98,8 +98,8 @@ def measure(flows: int, count: int = 1, servers: int = 1, forwarding: Forwarding
         values["restore round"].append(run("cost_restore", step).duration_ns)
         values["round"].append(run("cost_forward", step).duration_ns)
     result = {name: statistics.median(rounds) for name, rounds in values.items()}
-    # A test run uses its packet again, so each run first restores the frame, which is no cost of forwarding. A tunnel's packet
-    # has grown, and its outer header is taken off again: half of what it costs to make that room and to remove it.
+    # A test run reuses its packet, so each run first restores the frame, and that time is subtracted. A tunnelled packet also has
+    # its outer header removed again, which costs half of the time to add and remove that headroom.
     taken_off = (result["room"] - result["restore"]) / 2 if forwarding is Forwarding.TUN else 0.0
     result["one flow"] = result["same"] - result["restore"] - taken_off
     result["all flows"] = result["round"] - result["restore round"] - taken_off
@@ -114,7 +114,7 @@ def measure(flows: int, count: int = 1, servers: int = 1, forwarding: Forwarding
 
 
 def weight_change(plane: EbpfPlane, count: int) -> float:
-    """Milliseconds until the programs read another weight, the worst of many services."""
+    """Return the milliseconds until a new weight is visible to the programs: the maximum over up to 100 services."""
     _, table = plane.open()
     worst = 0.0
     for key, service in list(table.services.items())[: min(count, 100)]:
@@ -128,7 +128,7 @@ def weight_change(plane: EbpfPlane, count: int) -> float:
 
 
 def main() -> None:
-    os.sched_setaffinity(0, {1})  # a run that moves to another processor begins with cold caches
+    os.sched_setaffinity(0, {1})  # migrating to another CPU would start with cold caches
     rows, results = [], {}
     for flows, count, servers in ((1, 1, 1), (10_000, 1, 1), (1_000_000, 1, 1), (1000, 1, 1), (1000, 1000, 10)):
         translated, tunnelled = (measure(flows, count, servers, method) for method in (Forwarding.NAT, Forwarding.TUN))
@@ -146,8 +146,8 @@ def main() -> None:
             ]
         )
     os.sched_setaffinity(0, {0, 1})
-    header = ["flows", "services x servers", "NAT, one flow", "all in turn", "IPIP, one flow", "all in turn", "bytes per flow"]
-    show("Cost of a packet in the XDP program beyond an empty one, medians, test-run repeat", rows, [*header, "weight change"])
+    header = ["flows", "services x servers", "NAT, one flow", "all flows", "IPIP, one flow", "all flows", "bytes per flow"]
+    show("Cost per packet in the XDP program over an empty program, medians of test runs", rows, [*header, "weight change"])
     save("cost", [], cost=results)
 
 

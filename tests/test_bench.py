@@ -1,4 +1,4 @@
-"""The benchmarks are run by hand: here they are at least built."""
+"""The benchmarks are run manually. These tests only check that their network and their BPF programs can be built."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from bench.rig import SERVERS, Rig
 from bench.xdp_live_frames import compiled
 
 
-def test_the_rig_joins_client_director_and_servers(namespaces: None) -> None:
+def test_rig_client_has_routes_to_the_servers(namespaces: None) -> None:
     rig = Rig(big=False)
     try:
         assert all(rig.ask("client", ["ip", "route", "get", address]) for address in SERVERS)
@@ -16,5 +16,5 @@ def test_the_rig_joins_client_director_and_servers(namespaces: None) -> None:
 
 
 @pytest.mark.parametrize("program", ["xdp_packet_cost", "traffic"])
-def test_the_programs_are_compiled(ebpf: None, program: str) -> None:
+def test_bpf_programs_compile(ebpf: None, program: str) -> None:
     compiled(program).unlink()
