@@ -1,4 +1,4 @@
-"""The verdicts of a real keepalived on checks. It needs a kernel with IPVS, and a network of its own."""
+"""Runs health checks with a real keepalived. This requires a kernel with IPVS and a private network namespace."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from relevo.planes import ipvs
 from tests.conftest import program
 
 FROM_UP, FROM_DOWN = "10.255.0.1", "10.255.0.2"
-"""Virtual addresses: each server is behind both, taken for up until a check fails, and for down until one passes (``alpha``)."""
+"""Each server is behind both VIPs: initially up behind the first, and initially down (``alpha``) behind the second."""
 LIMIT_S = 90.0
-"""An emulated machine carries out all checks at once; the longest answer takes 8 s."""
+"""Allows for an emulated host that runs all checks at once. The slowest response takes 8 s."""
 VIRTUAL_SERVER = """
 virtual_server {virtual} {port} {{
     delay_loop 600
@@ -36,11 +36,11 @@ _EVENT = re.compile(r"RS \S+ \[([0-9.]+)\]:tcp:(\d+) (UP|DOWN)")
 
 def skip_without_ipvs() -> None:
     if reason := ipvs.unavailable_reason():
-        pytest.skip(f"no checks of keepalived: {reason}")
+        pytest.skip(f"keepalived cannot run health checks: {reason}")
 
 
 def verdicts_of_keepalived(servers: Sequence[str], folder: Path) -> list[bool]:
-    """Return whether each ``real_server`` block passes its check. What keepalived logs is printed."""
+    """Return whether each ``real_server`` block passes its check in keepalived. keepalived's log is printed."""
     events, file = folder / "events", folder / "keepalived.conf"
     text = f"global_defs {{\n    lvs_notify_fifo {events}\n}}\n"
     for port, server in enumerate(servers, 1):
@@ -59,19 +59,21 @@ def verdicts_of_keepalived(servers: Sequence[str], folder: Path) -> list[bool]:
 
 
 def _read_verdicts(fifo: int, process: subprocess.Popen[bytes], servers: Sequence[str]) -> list[bool]:
-    """Read events until every server has gone down from being up, or up from being down."""
+    """Read events until every server has made a transition from its initial state."""
     verdicts: dict[int, bool] = {}
     text, until = "", time.monotonic() + LIMIT_S
     with selectors.DefaultSelector() as selector:
         selector.register(fifo, selectors.EVENT_READ)
         while waiting := [server for port, server in enumerate(servers, 1) if port not in verdicts]:
-            assert process.poll() is None, "keepalived has ended"
-            assert time.monotonic() < until, f"no verdict on {waiting}"
+            assert process.poll() is None, "keepalived has exited"
+            assert time.monotonic() < until, f"no check result for {waiting}"
             if not selector.select(timeout=1.0):
                 continue
             lines, _, text = (text + os.read(fifo, 65_536).decode()).rpartition("\n")
             for virtual, port, state in _EVENT.findall(lines):
                 if (virtual, state) in ((FROM_UP, "DOWN"), (FROM_DOWN, "UP")):
                     passed = state == "UP"
-                    assert verdicts.setdefault(int(port), passed) == passed, f"two verdicts on {servers[int(port) - 1]}"
+                    assert verdicts.setdefault(int(port), passed) == passed, (
+                        f"conflicting check results for {servers[int(port) - 1]}"
+                    )
     return [verdicts[port] for port in sorted(verdicts)]

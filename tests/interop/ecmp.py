@@ -1,4 +1,4 @@
-"""Four directors that work at the same time: the lab's router spreads connections over them by BGP (ECMP)."""
+"""Four active directors behind the lab's router, which distributes connections over their BGP routes (ECMP)."""
 
 from __future__ import annotations
 
@@ -71,12 +71,12 @@ NEIGHBOUR_FRR = """ neighbor {0} remote-as {1}
 
 
 class MixedCluster(Cluster):
-    """A cluster of the lab with ``engine`` on its directors, and BIRD or FRR on its router."""
+    """A lab cluster with the routing daemon ``engine`` on its directors, and BIRD or FRR on its router."""
 
     def __init__(self, topology: Topology, engine: str, router: str) -> None:
         super().__init__(topology, Namespaces())
         self._router = router
-        self._folders = Path(tempfile.mkdtemp(prefix="relevo-bgp-"))  # each of several users
+        self._folders = Path(tempfile.mkdtemp(prefix="relevo-bgp-"))  # shared by daemons that run as different users
         self._folders.chmod(0o755)
         self._engines: dict[str, Engine] = {}
         assert topology.router is not None
@@ -116,7 +116,7 @@ class MixedCluster(Cluster):
 
 
 class Rack:
-    """Four directors with the same file, three servers, and the client behind a router."""
+    """Four directors with the same configuration, three servers, and a client behind a router."""
 
     def __init__(self, *, sync: bool, engine: str = "bird", router: str = "bird") -> None:
         try:
@@ -136,18 +136,18 @@ class Rack:
         self._client = Client(self.cluster.stage, self.cluster.topology.client)
 
     def start(self) -> None:
-        """Start everything; the directors are announced when this returns."""
+        """Start the servers and directors, and wait until the router has a route to every director."""
         self.cluster.start_servers()
         for director in self.directors:
             self.cluster.start_director(director)
-        wait_until(lambda: self.ways() == len(self.directors), 30, "every director is announced")
+        wait_until(lambda: self.ways() == len(self.directors), 30, "every director announces its route")
 
     def ways(self) -> int:
-        """How many directors the router spreads connections over."""
+        """Return the number of next hops over which the router distributes connections."""
         return len(self.cluster.next_hops(PREFIX))
 
     def route_of(self, director: Host) -> str:
-        """What the router's BIRD has been told by a director."""
+        """Return the route that BIRD on the router has received from a director, or an empty string."""
         assert self.cluster.topology.router is not None
         control = str(self.cluster.control(self.cluster.topology.router))
         argv = ["/usr/sbin/birdc", "-s", control, "show", "route", "protocol", cluster.name_of(director), "all"]
@@ -155,21 +155,21 @@ class Rack:
         return shown if PREFIX in shown else ""
 
     def load(self) -> Load:
-        """Send requests from the client, each on a connection of its own."""
+        """Send requests from the client, each on a new connection."""
         return Load(self.cluster, SERVICE)
 
     def hold(self, count: int) -> list[socket.socket]:
-        """Open connections, each answered once."""
+        """Open connections and complete one request on each."""
         held = self._client.hold(SERVICE, count)
         assert len(held) == count
         return held
 
     def lost(self, held: list[socket.socket]) -> int:
-        """How many of them do not answer any more."""
+        """Return how many of the connections no longer respond."""
         return sum(not still_alive(sock, SERVICE) for sock in held)
 
     def rewrite(self, director: Host, old: str, new: str) -> None:
-        """Change the file that a director reads."""
+        """Replace text in a director's configuration file."""
         file = self.cluster.folder / f"{director.name}.conf"
         text = file.read_text()
         assert old in text

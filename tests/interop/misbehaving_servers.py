@@ -1,7 +1,7 @@
-"""Servers with odd manners for health checks: what each sends to whoever asks for a page, and a listener for each.
+"""Misbehaving HTTP servers for health-check tests: the response that each sends, and a listener for each.
 
-A behaviour is a list of steps: bytes to send, or one of the acts below. Which verdict each deserves is the test's business,
-except that ``passes`` says what Relevo's HTTP_GET makes of it.
+A behaviour is a list of steps, each either bytes to send or one of the actions below. ``passes`` is the expected result of
+Relevo's HTTP_GET; any other expectation is defined by the tests.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from typing import Final
 
 ADDRESS: Final = "127.0.0.1"
 TIMEOUT_S: Final = 5
-"""``connect_timeout`` of every check: long enough for an emulated machine that carries out all of them at once."""
+"""``connect_timeout`` of every check. It allows for an emulated host that runs all checks at once."""
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 
 
 class Act(Enum):
-    """What a server does besides sending; every script ends with closing the connection unless another act has ended it."""
+    """A server action other than sending. The connection is closed after the last step, unless an action has closed it."""
 
     READ_REQUEST = auto()
     """Read up to the empty line that ends a request."""
@@ -34,12 +34,12 @@ class Act(Enum):
     HALF_CLOSE = auto()
     """Send a FIN, and wait for the client's."""
     HOLD = auto()
-    """Say nothing more until the client leaves."""
+    """Send nothing until the client closes the connection."""
 
 
 @dataclass(frozen=True)
 class Drip:
-    """Bytes that leave one by one, with a pause after each."""
+    """Bytes that are sent one at a time, with a pause after each."""
 
     data: bytes
     pause_s: float
@@ -50,13 +50,13 @@ Step = bytes | Drip | Act
 
 @dataclass(frozen=True)
 class Behaviour:
-    """A server's manners, what the check asks of its page, and whether Relevo's check passes."""
+    """A server's behaviour, the response that the check expects, and whether Relevo's check passes."""
 
     name: str
     passes: bool
     steps: tuple[Step, ...]
     digest: str = ""
-    """MD5 that the check wants of the body; without one it wants the status."""
+    """Expected MD5 digest of the body. If it is empty, only the status is checked."""
     status_code: str = ""
     tls: bool = False
 
@@ -81,7 +81,7 @@ _LARGE_HEADERS: Final = b"".join(b"X-Filler-%d: %s\r\n" % (n, b"x" * 1000) for n
 BEHAVIOURS: Final = (
     Behaviour("plain", True, _answer(_WHOLE)),
     Behaviour("plain-with-digest", True, _answer(_WHOLE), _md5(_BODY)),
-    Behaviour("another-body-than-the-digest", False, _answer(_WHOLE), _md5(b"other")),
+    Behaviour("digest-mismatch", False, _answer(_WHOLE), _md5(b"other")),
     Behaviour("bare-lf-headers", True, _answer(_WHOLE.replace(b"\r\n", b"\n"))),
     Behaviour("bare-lf-headers-with-digest", True, _answer(_WHOLE.replace(b"\r\n", b"\n")), _md5(_BODY)),
     Behaviour("chunked-with-digest", True, _answer(_OK + b"Transfer-Encoding: chunked\r\n\r\n" + _CHUNKED), _md5(_BODY)),
@@ -90,15 +90,15 @@ BEHAVIOURS: Final = (
     Behaviour("60-kb-of-headers", True, _answer(_OK + _LARGE_HEADERS + _LENGTH + b"\r\n" + _BODY)),
     Behaviour("200-then-reset", True, _answer(_WHOLE, Act.RESET)),
     Behaviour("http-0.9", False, _answer(_BODY)),
-    Behaviour("empty-answer", False, _answer()),
+    Behaviour("empty-response", False, _answer()),
     Behaviour("slow-drip", True, _answer(Drip(_OK, 0.02), _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("drip-beyond-the-time-limit", False, _answer(Drip(b"HTTP/1.1", TIMEOUT_S / 5), _WHOLE[8:])),
+    Behaviour("drip-exceeds-timeout", False, _answer(Drip(b"HTTP/1.1", TIMEOUT_S / 5), _WHOLE[8:])),
     Behaviour("redirect", False, _answer(b"HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n")),
     Behaviour(
-        "redirect-as-wanted", True, _answer(b"HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n"), status_code="302"
+        "expected-redirect", True, _answer(b"HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n"), status_code="302"
     ),
     Behaviour("204", True, _answer(b"HTTP/1.1 204 No Content\r\n\r\n")),
-    Behaviour("204-where-200-is-wanted", False, _answer(b"HTTP/1.1 204 No Content\r\n\r\n"), status_code="200"),
+    Behaviour("204-instead-of-200", False, _answer(b"HTTP/1.1 204 No Content\r\n\r\n"), status_code="200"),
     Behaviour("content-length-too-large", True, _answer(_OK + b"Content-Length: 1000\r\n\r\n" + _BODY)),
     Behaviour("content-length-too-large-with-digest", False, _answer(_OK + b"Content-Length: 1000\r\n\r\n" + _BODY), _md5(_BODY)),
     Behaviour("content-length-too-small-with-digest", True, _answer(_OK + b"Content-Length: 6\r\n\r\n" + _BODY), _md5(b"<html>")),
@@ -115,10 +115,10 @@ BEHAVIOURS: Final = (
     Behaviour("nuls-before-the-status", False, _answer(b"\0\0\0" + _WHOLE)),
     Behaviour("long-status-line", True, _answer(b"HTTP/1.1 200 " + b"O" * 8000 + b"K\r\n" + _LENGTH + b"\r\n" + _BODY)),
     Behaviour("status-of-four-digits", False, _answer(b"HTTP/1.1 2000 OK\r\n\r\n" + _BODY)),
-    Behaviour("two-blanks-before-the-status", True, _answer(b"HTTP/1.1  200 OK\r\n\r\n" + _BODY)),
+    Behaviour("two-spaces-before-the-status", True, _answer(b"HTTP/1.1  200 OK\r\n\r\n" + _BODY)),
     Behaviour("header-without-a-colon", True, _answer(_OK + b"nonsense\r\n" + _LENGTH + b"\r\n" + _BODY)),
     Behaviour("folded-header", True, _answer(_OK + b"X-Folded: a\r\n b\r\n" + _LENGTH + b"\r\n" + _BODY)),
-    Behaviour("headers-without-an-end", True, _answer(_OK + _LENGTH)),
+    Behaviour("unterminated-headers", True, _answer(_OK + _LENGTH)),
     Behaviour("http-2-status-line", True, _answer(b"HTTP/2 200\r\n\r\n" + _BODY)),
     Behaviour("icy", True, _answer(b"ICY 200 OK\r\n\r\n" + _BODY)),
     Behaviour("closed-at-once", False, ()),
@@ -132,7 +132,7 @@ BEHAVIOURS: Final = (
 
 
 class Servers:
-    """A listener for each behaviour, all on one address, in the network namespace of whoever makes them."""
+    """One listener per behaviour, all on one address in the caller's network namespace."""
 
     def __init__(self, behaviours: Sequence[Behaviour] = BEHAVIOURS) -> None:
         self._selector = selectors.DefaultSelector()
@@ -156,7 +156,7 @@ class Servers:
                 threading.Thread(target=play, args=(connection, key.data), daemon=True).start()
 
     def close(self) -> None:
-        """Listen no more; a connection that is held ends with its client."""
+        """Close the listeners. An open connection ends when its client closes it."""
         self._wake.close()
         self._thread.join()
         for key in list(self._selector.get_map().values()):
@@ -166,7 +166,7 @@ class Servers:
 
 
 def play(connection: socket.socket, behaviour: Behaviour) -> None:
-    """Act a behaviour out towards one client, who may leave at any time."""
+    """Run the steps of a behaviour on one connection. The client may close it at any time."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     with connection, contextlib.suppress(OSError):
         for step in behaviour.steps:
@@ -193,7 +193,7 @@ def _read_request(connection: socket.socket) -> None:
     while b"\r\n\r\n" not in seen:
         data = connection.recv(4096)
         if not data:
-            raise ConnectionError("the client left before it had asked")
+            raise ConnectionError("the client closed the connection before sending a request")
         seen += data
 
 

@@ -1,4 +1,4 @@
-"""Two directors on a LAN, each of them Relevo or keepalived, and a client."""
+"""Two directors on a LAN, each running Relevo or keepalived, and a client."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ PASS = "authentication {\n        auth_type PASS\n        auth_pass example\n   
 
 @dataclass
 class Node:
-    """One director: its machine and which program it runs."""
+    """One director: its host and the program that it runs."""
 
     host: Host
     program: str
@@ -53,7 +53,7 @@ class Node:
 
 
 class Pair:
-    """A lab with two directors. ``nodes[0]`` is the one that should be master."""
+    """A lab with two directors. ``nodes[0]`` has the higher priority."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class Pair:
                 self.give_ipv6(host, own[host.name])
 
     def give_ipv6(self, host: Host, address: str) -> None:
-        """Give a machine an address, and wait until its link-local one has been looked at for duplicates."""
+        """Add an IPv6 address to a host, and wait until its link-local address has passed duplicate address detection."""
         import pyroute2
 
         with self.cluster.stage.inside(host), pyroute2.IPRoute() as ip:
@@ -105,7 +105,7 @@ class Pair:
         if node.program == "relevo":
             self.cluster.start_director(node.host)
             return
-        self.starts += 1  # a killed keepalived leaves its PID files, and does not start while they exist
+        self.starts += 1  # a killed keepalived leaves its PID files behind and does not start while they exist
         name = f"{self.cluster.folder}/{node.host.name}-{self.starts}"
         argv = [self.keepalived, "-n", "-l", "-D", "-P", "-f", node.conf]
         argv += ["-p", f"{name}.pid", "-r", f"{name}.vrrp.pid"]
@@ -120,7 +120,7 @@ class Pair:
         self.start(node)
 
     def clear(self, node: Node) -> None:
-        """Remove the virtual addresses and their interfaces, as a reboot does."""
+        """Remove the VIPs and their macvlan interfaces, as a reboot does."""
         import pyroute2
 
         with self.cluster.stage.inside(node.host), pyroute2.IPRoute() as ip:
@@ -139,7 +139,7 @@ class Pair:
             return {each.set.address for each in table.addresses({})}.issuperset(self.addresses)
 
     def wait_for_master(self, node: Node, limit_s: float = 12.0, *others: Node) -> float:
-        """Wait until ``node`` alone holds the address."""
+        """Wait until ``node`` is the only one that holds the VIPs; return the elapsed seconds."""
         begun = time.monotonic()
         while time.monotonic() - begun < limit_s:
             if self.has_address(node) and not any(self.has_address(other) for other in others):

@@ -1,4 +1,4 @@
-"""BIRD, FRR and ExaBGP on machines of the lab, each with the router as its neighbour."""
+"""Runs BIRD, FRR and ExaBGP on lab hosts, each with the router as its BGP neighbour."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.netns.conftest import wait_until
 
 PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin:/usr/lib/frr"
 CONTROLS = {"bird": "bird.ctl", "frr": "", "exabgp": "exabgp.sock"}
-"""What ``control`` names in the folder of each."""
+"""The value of ``control`` for each daemon, relative to its directory."""
 ROUTES = "routes/relevo.conf"
 BIRD = """
 router id {own};
@@ -60,7 +60,7 @@ neighbor {router} {{
 
 
 def program(name: str) -> str:
-    """Return the path of a program; the test is skipped without it."""
+    """Return the path of a program, or skip the test if it is not installed."""
     found = shutil.which(name, path=PATH)
     if found is None:
         pytest.skip(f"{name} is not installed")
@@ -68,10 +68,10 @@ def program(name: str) -> str:
 
 
 def run_frr(cluster: Cluster, host: Host, folder: Path, bgpd: str) -> None:
-    """Start the daemons of FRR on a machine; ``bgpd`` is the configuration of that one, and of ``bfdd``."""
+    """Start the FRR daemons on a host. ``bgpd`` is the combined configuration of bfdd and bgpd."""
     bfdd, _, _ = bgpd.partition("router bgp")
     texts = {"zebra": "", "staticd": "", "bfdd": bfdd, "bgpd": bgpd.removeprefix(bfdd)}
-    newer = shutil.which("mgmtd", path=PATH) is not None  # it has the static routes then
+    newer = shutil.which("mgmtd", path=PATH) is not None  # where it exists, mgmtd manages the static routes
     texts = {"mgmtd": "", **texts} if newer else texts
     for name, text in texts.items():
         conf, pid = folder / f"{name}.conf", folder / f"{name}.pid"
@@ -80,11 +80,11 @@ def run_frr(cluster: Cluster, host: Host, folder: Path, bgpd: str) -> None:
         shared += ["--bfdctl", str(folder / "bfdd.sock")] if name == "bfdd" and not newer else []
         argv = [*HIGH_PRIORITY, program(name), *(["-f", str(conf)] if text else []), "-i", str(pid), *shared]
         cluster.run_in(host, f"{host.name}-{name}", argv, folder / f"{name}.log")
-        wait_until(pid.exists, 10, f"{name} runs")
+        wait_until(pid.exists, 10, f"{name} is running")
 
 
 class Engine:
-    """A program of ``kind`` for one director. ``folder`` is open to all users, as each has its own."""
+    """The routing daemon of one director. ``folder`` must be world-writable, because each daemon runs as its own user."""
 
     def __init__(self, cluster: Cluster, host: Host, kind: str, folder: Path, router: str) -> None:
         self.kind = kind
@@ -102,11 +102,10 @@ class Engine:
 
     @property
     def words(self) -> dict[str, str]:
-        """What a ``bgp`` block says to reach it."""
+        """The values that a ``bgp`` block needs to connect to this daemon."""
         return {"daemon": self.kind, "control": str(self.folder / CONTROLS[self.kind]), "file": str(self.folder / ROUTES)}
 
     def start(self) -> None:
-        """Start it."""
         match self.kind:
             case "bird":
                 self._run("bird", [program("bird"), "-f", "-u", "bird", "-g", "bird", "-s", str(self.folder / "bird.ctl")], BIRD)
@@ -125,7 +124,7 @@ class Engine:
         self._cluster.run_in(self._host, f"{self._host.name}-{name}", [*HIGH_PRIORITY, *argv], self.folder / f"{name}.log")
 
     def kill(self) -> None:
-        """Kill every process of it, and remove what it would have removed."""
+        """Kill all processes of the daemon, and remove the files that a clean exit would have removed."""
         for name in ("bird", "exabgp", "bgpd", "bfdd", "staticd", "zebra", "mgmtd"):
             self._cluster.end(f"{self._host.name}-{name}", signal.SIGKILL)
         for left in (*self.folder.glob("*.pid"), *self.folder.glob("*.vty"), self.folder / "zserv", self.folder / "bfdd.sock"):

@@ -1,6 +1,7 @@
-"""BFD at 10 ms with FRR's bfdd and with BIRD: a session comes up, stays, and its loss gives the addresses away at once.
+"""BFD at 10 ms against FRR's bfdd and BIRD: the session comes up and stays up, and its loss releases the VIPs immediately.
 
-Fifty packets must be missing: both programs run at normal priority, and a busy machine keeps them waiting for longer than five.
+The detect multiplier is 50, because both programs run at normal priority and a busy host can delay them by more than five
+packets.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ STEADY_S = 5.0
 
 
 class Neighbours:
-    """A LAN with Relevo on one machine, and another program that speaks BFD on the other."""
+    """A LAN with Relevo on one host and another BFD implementation on the other."""
 
     def __init__(self) -> None:
         self.ours, self.theirs = Host("director-1", OURS), Host("gateway", THEIRS)
@@ -92,7 +93,7 @@ class Neighbours:
         programs = Path("/usr/lib/frr")
         if not (programs / "bfdd").exists():
             pytest.skip("frr is not installed")
-        folder = self._folder = Path(tempfile.mkdtemp(prefix="relevo-frr-"))  # of a user who may not enter the lab's
+        folder = self._folder = Path(tempfile.mkdtemp(prefix="relevo-frr-"))  # the frr user cannot access the lab's directory
         (folder / "bfdd.conf").write_text(FRR)
         (folder / "zebra.conf").write_text("")
         for path in (folder, *folder.iterdir()):
@@ -101,7 +102,7 @@ class Neighbours:
         for name, more in (("zebra", []), ("bfdd", ["--bfdctl", str(folder / "bfdd.sock")])):
             files = ["-f", str(folder / f"{name}.conf"), "-i", str(folder / f"{name}.pid")]
             self._run(name, [str(programs / name), *files, *shared, *more])
-            wait_until((folder / f"{name}.pid").exists, 10, f"{name} runs")
+            wait_until((folder / f"{name}.pid").exists, 10, f"{name} is running")
 
     def _run(self, name: str, argv: list[str]) -> None:
         key = name if name == "zebra" else self.theirs.name
@@ -128,16 +129,16 @@ def neighbours(request: pytest.FixtureRequest) -> Iterator[Neighbours]:
         made.close()
 
 
-def test_a_session_comes_up_stays_and_its_loss_is_a_fault(neighbours: Neighbours) -> None:
+def test_bfd_session_stays_up_and_its_loss_causes_fault_state(neighbours: Neighbours) -> None:
     cluster, ours = neighbours.cluster, neighbours.ours
     wait_until(lambda: neighbours.session() == "UP", 15, f"the session is up\n{cluster.log_text(ours)}")
     wait_for_state(cluster, ours, "MASTER")
     entered = cluster.log_text(ours).count("Entering")
-    time.sleep(STEADY_S)  # 500 intervals, in which nothing may happen
+    time.sleep(STEADY_S)  # 500 intervals without a state change
     assert cluster.log_text(ours).count("Entering") == entered
     assert cluster.snapshot(ours).director.refused_bfd == {}
     cluster.stage.set_link(neighbours.theirs, False)
-    wait_until(lambda: state_of(cluster, ours) == "FAULT", 2, "the loss of the session is a fault")
+    wait_until(lambda: state_of(cluster, ours) == "FAULT", 2, "the instance enters FAULT")
     assert "bfd_instance gateway is down" in cluster.log_text(ours)
     cluster.stage.set_link(neighbours.theirs, True)
     wait_for_state(cluster, ours, "MASTER", 15)

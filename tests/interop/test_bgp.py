@@ -1,4 +1,4 @@
-"""Routes through BIRD, FRR and ExaBGP to a router: what is served is announced, and what somebody changes is set right."""
+"""BGP through BIRD, FRR and ExaBGP: available services are announced to a router, and external route changes are reverted."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Rack:
             IPv4Network("192.168.6.0/24"), [self.ours, self.router], [self.server], Host("client", "192.168.6.250")
         )
         self.cluster = Cluster(topology, Namespaces())
-        self.folder = Path(tempfile.mkdtemp(prefix="relevo-bgp-"))  # of several users
+        self.folder = Path(tempfile.mkdtemp(prefix="relevo-bgp-"))  # shared by daemons that run as different users
         self.folder.chmod(0o777)
         self.engine = Engine(self.cluster, self.ours, daemon, self.folder, ROUTER)
         text = CONF.format(**self.engine.words, server=SERVER)
@@ -97,7 +97,7 @@ class Rack:
         self.engine.start()
 
     def by_hand(self, prefix: str, *, add: bool) -> None:
-        """Add or remove a route as somebody would who knows nothing of Relevo."""
+        """Add or remove a route directly in the routing daemon, as an administrator might."""
         match self.daemon:
             case "bird":
                 file = self.folder / "routes" / "relevo.conf"
@@ -113,12 +113,12 @@ class Rack:
                     hand.write(f"{'announce' if add else 'withdraw'} route {prefix} next-hop self\n")
 
     def vtysh(self, *commands: str) -> str:
-        """Say something to all daemons of FRR."""
+        """Run vtysh commands on all FRR daemons."""
         argv = [program("vtysh"), "--vty_socket", str(self.folder), *(word for each in commands for word in ("-c", each))]
         return subprocess.run(argv, check=True, capture_output=True, text=True, timeout=10).stdout
 
     def way(self) -> str:
-        """The interface of our static routes."""
+        """Return the next-hop interface of Relevo's static routes."""
         return re.findall(rf"ip route {ADDRESS} (\S+)", self.vtysh("show running-config"))[0]
 
     def end_daemon(self) -> None:
@@ -126,7 +126,7 @@ class Rack:
 
     def at_router(self, what: str = "") -> str:
         shown = _birdc(self.folder / "router.ctl", f"show route {what}".strip())
-        return shown.replace("BGP.as_path", "bgp_path").replace("BGP.", "bgp_")  # BIRD 2 and 3 have other names
+        return shown.replace("BGP.as_path", "bgp_path").replace("BGP.", "bgp_")  # BIRD 2 and 3 use different attribute names
 
     def route(self, prefix: str = ADDRESS) -> BgpRouteSnapshot:
         return next(each for each in self.cluster.snapshot(self.ours).bgp.routes if each.prefix == prefix)
@@ -136,7 +136,7 @@ class Rack:
             return (ADDRESS in self.at_router()) is present
 
         try:
-            wait_until(arrived, limit_s, f"the router {'has' if present else 'has no'} route {why}")
+            wait_until(arrived, limit_s, f"the router {'has the' if present else 'has no'} route {why}")
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self.cluster.log_text(self.ours)}\n{self.cluster.snapshot(self.ours).bgp}") from None
 
@@ -155,7 +155,7 @@ DAEMONS = ("bird", "frr", "exabgp")
 
 
 def with_daemon(*told: str) -> pytest.MarkDecorator:
-    """Run a test with these daemons; in ``make proof`` with all."""
+    """Run a test with these daemons, and with all daemons in ``make proof``."""
     some = [pytest.param(name, marks=() if name in told else pytest.mark.full) for name in DAEMONS]
     return pytest.mark.parametrize("rack", some, indirect=True)
 
@@ -174,94 +174,94 @@ def rack(request: pytest.FixtureRequest) -> Iterator[Rack]:
 
 
 @with_daemon(*DAEMONS)
-def test_what_is_served_is_announced_and_what_is_changed_is_set_right(rack: Rack) -> None:
-    rack.wait_for_route(True, 20, "after the start")
+def test_route_follows_service_health_and_routing_daemon_restart(rack: Rack) -> None:
+    rack.wait_for_route(True, 20, "after startup")
     told = rack.at_router("all")
     assert "bgp_path: 64500 64500" in told
     assert "bgp_community: (64500,80)" in told
     assert "bgp_large_community: (64500, 1, 2)" in told
     assert "bgp_med: 20" in told
-    wait_until(lambda: len(rack.route().neighbours) == 1, 5, "the director knows whom it is told")
+    wait_until(lambda: len(rack.route().neighbours) == 1, 5, "the director reports the route's neighbour")
 
     rack.cluster.stop_service(rack.server, rack.server.services[0])
     rack.wait_for_route(False, 5, "without a server")
     assert rack.route().reason == "quorum"
     rack.cluster.start_service(rack.server, rack.server.services[0])
-    rack.wait_for_route(True, 10, "with its server again")
+    rack.wait_for_route(True, 10, "after the server has recovered")
 
     rack.end_daemon()
     rack.wait_for_route(False, 5, "without the routing daemon")
     rack.start_daemon()
-    rack.wait_for_route(True, 20, "after a new start of the routing daemon")
+    rack.wait_for_route(True, 20, "after a restart of the routing daemon")
 
 
 @with_daemon("frr", "exabgp")
-def test_what_somebody_does_by_hand_is_set_right_within_five_seconds(rack: Rack) -> None:
+def test_manual_route_changes_are_reverted_within_five_seconds(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
-    wait_until(lambda: len(rack.route().neighbours) == 1, 5, "the director has seen its route")
+    wait_until(lambda: len(rack.route().neighbours) == 1, 5, "the director reports the route's neighbour")
     rack.by_hand(ADDRESS, add=False)
-    wait_for_log(rack.cluster, rack.ours, "was changed by somebody else: 192.0.2.80/32 missing; set right", 5)
-    rack.wait_for_route(True, 5, "that was removed by hand")
+    wait_for_log(rack.cluster, rack.ours, "were changed externally (192.0.2.80/32 missing): restoring them", 5)
+    rack.wait_for_route(True, 5, "after its manual removal")
     rack.by_hand("192.0.2.99/32", add=True)
-    if rack.daemon == "exabgp":  # which does not say whose a route is: what we have not announced is its administrator's
-        wait_until(lambda: "192.0.2.99" in rack.at_router(), 5, "a route that was added by hand is there")
+    if rack.daemon == "exabgp":  # ExaBGP does not report a route's owner, so Relevo leaves routes that it did not announce
+        wait_until(lambda: "192.0.2.99" in rack.at_router(), 5, "the router has the manually added route")
         rack.by_hand(ADDRESS, add=False)
-        rack.wait_for_route(False, 5, "that was removed by hand again")
-        rack.wait_for_route(True, 5, "that was removed by hand again")
+        rack.wait_for_route(False, 5, "after its second manual removal")
+        rack.wait_for_route(True, 5, "after its second manual removal")
         assert "192.0.2.99" in rack.at_router()
         return
-    wait_for_log(rack.cluster, rack.ours, "was changed by somebody else: 192.0.2.99/32 surplus; set right", 5)
-    wait_until(lambda: "192.0.2.99" not in rack.at_router(), 5, "a route that was added by hand is gone")
+    wait_for_log(rack.cluster, rack.ours, "were changed externally (192.0.2.99/32 unexpected): restoring them", 5)
+    wait_until(lambda: "192.0.2.99" not in rack.at_router(), 5, "the manually added route is withdrawn")
 
 
 @pytest.mark.parametrize("rack", ["bird"], indirect=True)
-def test_a_dead_service_has_no_route_though_bird_cannot_read_its_file(rack: Rack) -> None:
+def test_failed_service_is_withdrawn_despite_a_syntax_error_in_bird_conf(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
     file = rack.folder / "bird.conf"
     before = file.read_text()
     file.write_text(f"{before}\nprotocol bgp half {{")
     rack.cluster.stop_service(rack.server, rack.server.services[0])
     rack.wait_for_route(False, 7, "without a server")
-    wait_until(lambda: "syntax error" in rack.cluster.snapshot(rack.ours).bgp.error, 3, "the error is told")
+    wait_until(lambda: "syntax error" in rack.cluster.snapshot(rack.ours).bgp.error, 3, "the error is reported")
     file.write_text(before)
     rack.cluster.start_service(rack.server, rack.server.services[0])
-    rack.wait_for_route(True, 10, "with its server, and a file that is whole")
+    rack.wait_for_route(True, 10, "after the server and the file are restored")
 
 
 @pytest.mark.parametrize("rack", ["bird"], indirect=True)
-def test_a_new_filter_for_bird_waits_for_its_administrator_who_can_go_back(rack: Rack) -> None:
+def test_route_changes_neither_apply_pending_bird_edits_nor_cancel_undo(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
     file, control = rack.folder / "bird.conf", rack.folder / "bird.ctl"
     file.write_text(re.sub(r"export filter \{.*?\}; \};", "export none; };", file.read_text()))
-    for alive in (False, True):  # our routes go and come, and the filter in the file does nothing
+    for alive in (False, True):  # routes are withdrawn and announced without applying the edited filter
         (rack.cluster.start_service if alive else rack.cluster.stop_service)(rack.server, rack.server.services[0])
         rack.wait_for_route(alive, 7, "before the filter is applied")
     _birdc(control, "configure timeout 300")
     rack.wait_for_route(False, 5, "with the new filter")
     rack.cluster.stop_service(rack.server, rack.server.services[0])
-    wait_until(lambda: rack.route().reason == "quorum", 5, "the server is dead")
+    wait_until(lambda: rack.route().reason == "quorum", 5, "the server is down")
     rack.cluster.start_service(rack.server, rack.server.services[0])
-    wait_until(lambda: not rack.route().reason, 10, "the server is alive")
+    wait_until(lambda: not rack.route().reason, 10, "the server is up")
     assert "undo in" in _birdc(control, "configure status")
     _birdc(control, "configure undo")
-    rack.wait_for_route(True, 5, "with the former filter")
+    rack.wait_for_route(True, 5, "with the previous filter")
 
 
 @pytest.mark.parametrize("rack", ["bird"], indirect=True)
-def test_bird_need_not_read_its_configuration_for_a_daemon_that_starts_again(rack: Rack) -> None:
+def test_daemon_restart_does_not_reconfigure_bird(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
     read = re.findall("Last reconfiguration.*", _birdc(rack.folder / "bird.ctl", "show status"))
     rack.cluster.end(rack.ours.name, signal.SIGKILL)
-    rack.wait_for_route(False, 3, "of a daemon that was killed")
+    rack.wait_for_route(False, 3, "after the daemon was killed")
     rack.cluster.start_director(rack.ours)
-    rack.wait_for_route(True, 10, "of the next one")
+    rack.wait_for_route(True, 10, "after the restart")
     assert re.findall("Last reconfiguration.*", _birdc(rack.folder / "bird.ctl", "show status")) == read != []
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("rack", ["frr"], indirect=True)
-def test_a_reload_of_frr_takes_our_routes_away_for_a_moment_at_the_most(rack: Rack) -> None:
-    """frr-reload.py removes what is not in frr.conf by one vtysh after the other: entries of the route-map, then routes."""
+def test_routes_removed_by_frr_reload_are_restored_within_a_second(rack: Rack) -> None:
+    """frr-reload.py removes lines that are not in frr.conf with one vtysh call each: route-map entries first, then routes."""
     rack.wait_for_route(True, 20)
     shown = rack.vtysh("show running-config")
     entries = re.findall(r"^route-map relevo .*", shown, re.MULTILINE)
@@ -269,23 +269,23 @@ def test_a_reload_of_frr_takes_our_routes_away_for_a_moment_at_the_most(rack: Ra
         rack.vtysh("configure terminal", f"no {line}")
     away_s, last = 0.0, time.monotonic()
     until = last + 6
-    while last < until:  # bgpd looks at a changed route-map after 5 s, and at a new one not before
+    while last < until:  # bgpd processes a changed or new route-map only after 5 s
         there = ADDRESS in rack.at_router()
         away_s, last = away_s + (0 if there else time.monotonic() - last), time.monotonic()
     assert away_s < 1
 
 
 @with_daemon("bird")
-def test_the_routes_end_with_the_daemon_however_that_ends(rack: Rack) -> None:
+def test_routes_are_withdrawn_when_the_daemon_is_killed(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
-    rack.cluster.end(rack.ours.name, signal.SIGKILL)  # the whole group
-    rack.wait_for_route(False, 3, "of a daemon that was killed")
+    rack.cluster.end(rack.ours.name, signal.SIGKILL)  # kills the whole process group
+    rack.wait_for_route(False, 3, "after the daemon was killed")
 
 
 @with_daemon("exabgp")
-def test_a_node_that_stops_is_marked_first(rack: Rack) -> None:
+def test_stopping_node_announces_graceful_shutdown_before_withdrawing(rack: Rack) -> None:
     rack.wait_for_route(True, 20)
     os.kill(rack.cluster.pid(rack.ours.name) or 0, signal.SIGTERM)
-    wait_until(lambda: "(65535,0)" in rack.at_router("all").replace(" ", ""), 3, "the route is marked")
-    rack.wait_for_route(False, 5, "of a daemon that has stopped")
+    wait_until(lambda: "(65535,0)" in rack.at_router("all").replace(" ", ""), 3, "the route has GRACEFUL_SHUTDOWN")
+    rack.wait_for_route(False, 5, "after the daemon has stopped")
     wait_for_log(rack.cluster, rack.ours, "Stopped Relevo")

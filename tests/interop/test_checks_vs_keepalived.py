@@ -1,6 +1,6 @@
-"""HTTP_GET on servers with odd manners: Relevo's verdict, and beside it that of a real keepalived with the same file.
+"""HTTP_GET against misbehaving servers: Relevo's check results compared with keepalived's for the same configuration.
 
-keepalived's checkers need a kernel with IPVS: ``tests/uml`` runs this file under one.
+keepalived's checkers need a kernel with IPVS, so ``tests/uml`` runs this file under one.
 """
 
 from __future__ import annotations
@@ -22,32 +22,32 @@ from tests.interop.misbehaving_servers import ADDRESS, BEHAVIOURS, TIMEOUT_S, Be
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
-_CRLF = "keepalived looks for the end of the headers as CR LF CR LF"
-_REASON = "keepalived wants a blank after the status"
-_BUFFER = "keepalived's buffer for status and headers has 4 kB"
-_CLOSE = "keepalived waits for the end of the connection, length or not; Relevo knows the status, or the whole body, before"
+_CRLF = "keepalived recognises only CR LF CR LF as the end of the headers"
+_REASON = "keepalived requires a space after the status code"
+_BUFFER = "keepalived's buffer for the status line and headers is 4 kB"
+_CLOSE = "keepalived waits for the connection to close, even with a length; Relevo stops once it has the status or the body"
 DIFFERENCES = {
-    # Relevo passes what keepalived 2.2.7 fails.
+    # These pass in Relevo and fail in keepalived 2.2.7.
     "bare-lf-headers": _CRLF,
     "bare-lf-headers-with-digest": _CRLF,
-    "headers-without-an-end": _CRLF,
-    "chunked-with-digest": "keepalived hashes the chunks as they are framed, Relevo the body that they carry",
-    "100-before-200": "keepalived takes the first status for the last",
+    "unterminated-headers": _CRLF,
+    "chunked-with-digest": "keepalived hashes the body with its chunk framing, Relevo hashes the decoded body",
+    "100-before-200": "keepalived treats the first status as the final one",
     "status-without-reason": _REASON,
     "http-2-status-line": _REASON,
-    "two-blanks-before-the-status": "keepalived takes the status for what follows the first blank",
+    "two-spaces-before-the-status": "keepalived reads the status code directly after the first space",
     "60-kb-of-headers": _BUFFER,
     "long-status-line": _BUFFER,
-    "200-then-reset": "keepalived reads on when it has the status, and meets the reset",
+    "200-then-reset": "keepalived continues to read after the status and gets the reset",
     "lower-case-names-and-held-open": _CLOSE,
     "held-open-with-a-length": _CLOSE,
     "held-open-without-length": _CLOSE,
-    # Relevo fails what keepalived 2.2.7 passes.
-    "drip-beyond-the-time-limit": "keepalived's limit begins anew with every byte, Relevo's is for the whole answer",
-    "content-length-too-large-with-digest": "keepalived warns that the body is cut off, and hashes what came",
-    "nuls-before-the-status": "keepalived takes the status for what follows the first blank, whatever is before it",
+    # These fail in Relevo and pass in keepalived 2.2.7.
+    "drip-exceeds-timeout": "keepalived restarts its timeout with every byte; Relevo's timeout covers the whole response",
+    "content-length-too-large-with-digest": "keepalived warns about the truncated body and hashes the part received",
+    "nuls-before-the-status": "keepalived reads the status code after the first space and ignores what precedes it",
 }
-"""Behaviours of which keepalived thinks the opposite, and why."""
+"""Behaviours for which keepalived has the opposite result, with the reason."""
 
 REAL_SERVER = """
 real_server {address} {port} {{
@@ -71,7 +71,7 @@ def real_server(behaviour: Behaviour, port: int) -> str:
 
 @pytest.fixture(scope="module")
 def spaces(namespace_refusal: str) -> Iterator[NetworkNamespaces]:
-    """A namespace with nothing but its loopback interface."""
+    """A network namespace with only a loopback interface."""
     if namespace_refusal or os.geteuid() != 0:
         pytest.skip(namespace_refusal or "not root")
     made = NetworkNamespaces()
@@ -91,7 +91,7 @@ def servers(spaces: NetworkNamespaces) -> Iterator[Servers]:
 
 
 def check_of(behaviour: Behaviour, port: int) -> Check:
-    """The check as the file declares it."""
+    """Return the check compiled from the configuration text."""
     text = VIRTUAL_SERVER.format(virtual=FROM_UP, port=port, alpha="", server=real_server(behaviour, port))
     (service,) = compile_text(text, "checks.conf").configuration.virtual_servers
     (server,) = service.real_servers
@@ -100,16 +100,14 @@ def check_of(behaviour: Behaviour, port: int) -> Check:
 
 
 @pytest.mark.parametrize("behaviour", BEHAVIOURS, ids=lambda behaviour: behaviour.name)
-def test_relevo(spaces: NetworkNamespaces, servers: Servers, behaviour: Behaviour) -> None:
+def test_relevo_check_has_the_expected_result(spaces: NetworkNamespaces, servers: Servers, behaviour: Behaviour) -> None:
     with spaces.inside("checks"):
         result: Result = asyncio.run(run_probe(check_of(behaviour, servers.ports[behaviour.name])))
     assert result.passed == behaviour.passes, result
 
 
 @pytest.mark.slow
-def test_keepalived_thinks_the_same_of_each_but_where_we_say_why(
-    spaces: NetworkNamespaces, servers: Servers, tmp_path: Path
-) -> None:
+def test_keepalived_results_differ_only_for_known_behaviours(spaces: NetworkNamespaces, servers: Servers, tmp_path: Path) -> None:
     skip_without_ipvs()
     with spaces.inside("checks"):
         verdicts = verdicts_of_keepalived([real_server(server, servers.ports[server.name]) for server in BEHAVIOURS], tmp_path)
@@ -117,5 +115,5 @@ def test_keepalived_thinks_the_same_of_each_but_where_we_say_why(
     assert differing == set(DIFFERENCES)
 
 
-def test_every_difference_is_of_a_behaviour() -> None:
+def test_every_known_difference_names_a_behaviour() -> None:
     assert set(DIFFERENCES) <= {behaviour.name for behaviour in BEHAVIOURS}

@@ -1,4 +1,4 @@
-"""Fifteen common mistakes: Relevo names place, cause and way out, and finds what keepalived finds."""
+"""Fifteen common configuration mistakes: Relevo reports the position, the cause and a hint, and keepalived also reports each."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def service(old: str, new: str) -> str:
 
 
 class Mistake(NamedTuple):
-    """A configuration, what Relevo says first of the mistake in it, and keepalived's words for the same."""
+    """A configuration with a mistake, the start of Relevo's diagnostic, and keepalived's message for the same mistake."""
 
     text: str
     ours: str
@@ -62,7 +62,7 @@ MISTAKES = {
         "5:5: warning: unknown keyword 'priorty' in 'vrrp_instance': ignored",
         "Line 5) Unknown keyword 'priorty'",
     ),
-    "a closing brace that is missing": Mistake(
+    "a missing closing brace": Mistake(
         instance("        192.0.2.10/24\n    }\n", "        192.0.2.10/24\n"),
         "7:5: error: block 'virtual_ipaddress' is never closed",
         "There are 1 missing '}'s",
@@ -77,19 +77,19 @@ MISTAKES = {
         "5:5: missing: 'priority' needs a priority",
         "Line 5) *** Configuration line starting `priority` is missing a parameter",
     ),
-    "a number that is out of range": Mistake(
+    "a number out of range": Mistake(
         instance("virtual_router_id 51", "virtual_router_id 256"),
         "4:23: error: 256 is out of range",
         "Line 4) number '256' outside range [1, 255]",
     ),
-    "an address that is none": Mistake(
+    "an invalid address": Mistake(
         instance("192.0.2.10/24", "192.0.2.300/24"),
         "8:9: error: '192.0.2.300' is not an IP address",
         "Line 8) VRRP parsed invalid IP 192.0.2.300/24. skipping IP",
     ),
     "an instance without its virtual_router_id": Mistake(
         instance("    virtual_router_id 51\n", ""),
-        "1:15: error: vrrp_instance 'VI_1' has no virtual_router_id: left out",
+        "1:15: error: vrrp_instance 'VI_1' has no virtual_router_id: ignored",
         "(VI_1) the virtual router id must be set",
     ),
     "a password that is too long": Mistake(
@@ -100,34 +100,34 @@ MISTAKES = {
         "9:19: warning: only the first 8 bytes of auth_pass are used",
         "Line 9) Truncating auth_pass to 8 characters",
     ),
-    "a script that is tracked and not declared": Mistake(
+    "an undeclared track_script": Mistake(
         instance("    advert_int 1\n", "    advert_int 1\n    track_script {\n        chk_web\n    }\n"),
         "8:9: error: track_script 'chk_web' is not declared: ignored",
         "Line 8) (VI_1) track script chk_web not found, ignoring",
     ),
-    "a quote that is not closed": Mistake(
+    "an unterminated quote": Mistake(
         'global_defs {\n    router_id "lb1\n}\n' + INSTANCE,
         "2:15: warning: quote is never closed",
         "Line 2) Unterminated quote 'router_id \"lb1'",
     ),
-    "two instances with one virtual_router_id": Mistake(
+    "a duplicate virtual_router_id": Mistake(
         INSTANCE + INSTANCE.replace("VI_1", "VI_2").replace(".10/", ".11/"),
-        "14:23: error: virtual_router_id 51 is used by 'VI_1' on the same interface",
+        "14:23: error: virtual_router_id 51 is already used by 'VI_1' on the same interface",
         "VI_1 and VI_2 both use VRID 51 with IPv4 on interface eth0",
     ),
-    "a quorum that cannot be reached": Mistake(
+    "an unreachable quorum": Mistake(
         service("    protocol TCP\n", "    protocol TCP\n    quorum 3\n"),
-        "6:12: warning: quorum 3 is above the total weight 1: 1 is used",
+        "6:12: warning: quorum 3 exceeds the total weight 1: 1 is used",
         "exceeds total weight of real servers 1, reducing quorum to 1",
     ),
-    "a scheduler that does not exist": Mistake(
+    "an unknown scheduler": Mistake(
         service("lb_algo rr", "lb_algo leastconn"),
         "3:13: error: 'leastconn' is not a scheduler",
         "Line 3) Invalid lvs_scheduler 'leastconn' - ignoring",
     ),
-    "a fast interval with VRRP version 2": Mistake(
+    "a sub-second interval with VRRP version 2": Mistake(
         instance("advert_int 1", "advert_int 0.1"),
-        "6:16: warning: VRRPv2 cannot carry 0.1 s: 1 s is used",
+        "6:16: warning: VRRPv2 cannot encode an advert interval of 0.1 s: 1 s is used",
         "(VI_1) VRRPv2 advertisement interval 0.100000s must be an integer. rounding",
     ),
     "nopreempt on a node that starts as MASTER": Mistake(
@@ -139,7 +139,7 @@ MISTAKES = {
 
 
 def on_keepalived(text: str, folder: Path) -> str:
-    """Return what keepalived says, in a network namespace that has the interface."""
+    """Return the output of ``keepalived -t``, run in a network namespace that has the interface."""
     (folder / "keepalived.conf").write_text(text)
     links = "ip link add eth0 type veth peer name eth1 && ip link set eth0 up && ip link set eth1 up"
     script = f"{links} && exec {program('keepalived')} -t -f keepalived.conf"
@@ -150,14 +150,14 @@ def on_keepalived(text: str, folder: Path) -> str:
 
 
 @pytest.mark.parametrize("mistake", MISTAKES.values(), ids=MISTAKES)
-def test_a_message_names_the_place_the_cause_and_the_way_out(mistake: Mistake) -> None:
+def test_diagnostic_has_position_cause_and_hint(mistake: Mistake) -> None:
     result = compile_text(mistake.text, "keepalived.conf")
     said = [render(finding, result.sources) for finding in result.findings]
     (message,) = [finding for finding in said if finding.startswith(f"keepalived.conf:{mistake.ours}")]
-    assert re.search(r"^ +\| +\^+$", message, re.M), "the word is marked"
+    assert re.search(r"^ +\| +\^+$", message, re.M), "the diagnostic does not underline the token"
     assert "      = hint: " in message
 
 
 @pytest.mark.parametrize("mistake", MISTAKES.values(), ids=MISTAKES)
-def test_keepalived_finds_the_same(mistake: Mistake, tmp_path: Path, namespaces: None) -> None:
+def test_keepalived_reports_the_same_mistake(mistake: Mistake, tmp_path: Path, namespaces: None) -> None:
     assert mistake.theirs in on_keepalived(mistake.text, tmp_path)

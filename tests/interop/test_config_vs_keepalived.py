@@ -1,4 +1,4 @@
-"""Generated and mutated files mean here what keepalived's own dump says of them (``files``)."""
+"""Relevo's model of generated and mutated files matches keepalived's dump (``tests.interop.config_differential``)."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ pytestmark = pytest.mark.namespaces
 
 DIFFERENCES = Path(__file__).parents[2] / "docs" / "reference" / "keepalived-differences.md"
 RELEASE = "v2.2.7"
-"""The dump is no interface: other releases have other lines in it, and other mistakes."""
+"""The dump is not a stable interface: other releases have different lines and different bugs."""
 HEADS = {
     "vrrp_instance": "VI {; interface eth0; virtual_router_id 1",
     "virtual_server": "10.0.0.1 80 {; protocol TCP",
     "real_server": "10.0.1.1 80 {",
     "url": "{; path /",
 }
-"""How blocks begin that keepalived does not take empty."""
+"""Minimal openings for blocks that keepalived rejects when empty."""
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def library(namespaces: None, tmp_path: Path) -> Path:
     if f"Keepalived {RELEASE} " not in version:
         pytest.skip(f"keepalived is not {RELEASE}")
     if Path("/proc/self/uid_map").read_text().split()[2] == "1":
-        pytest.skip("a user namespace has no other users, as which keepalived looks at scripts")
+        pytest.skip("this user namespace has only one user, and keepalived checks scripts as other users")
     return build_library(tmp_path)
 
 
@@ -58,14 +58,14 @@ def judged(library: Path, make: Callable[[int], str], seeds: range, most_faults:
     [(generate, sized(300, 20_000), 0.9), (mutate, sized(200, 5_000), 0.6)],
     ids=["generated", "mutated"],
 )
-def test_files_mean_the_same(library: Path, make: Callable[[int], str], count: int, share: float) -> None:
+def test_model_matches_keepalived_dump(library: Path, make: Callable[[int], str], count: int, share: float) -> None:
     report = judged(library, make, range(count), most_faults=3)
     assert not report.faults, f"\n{report}"
-    compared = report.outcomes["equal"] + report.outcomes["equal but for what is known"]
+    compared = report.outcomes["equal"] + report.outcomes["equal except for known differences"]
     assert compared > share * count and report.values > 100 * compared, f"too little was compared: {report}"
 
 
-def test_what_is_known_still_differs_and_for_its_own_reason(library: Path) -> None:
+def test_each_known_difference_is_reproduced_by_its_example(library: Path) -> None:
     def verdicts(keepalived: Keepalived) -> list[Verdict]:
         return [judge(keepalived, known.example.split("; ")) for known in KNOWN]
 
@@ -74,7 +74,7 @@ def test_what_is_known_still_differs_and_for_its_own_reason(library: Path) -> No
 
 
 def without_values(block: Block, around: str = "{}") -> Iterator[str]:
-    """Yield a file for each keyword of ``RELEASE`` in a block and below, in which it has no value."""
+    """For each keyword of ``RELEASE`` in a block and its sub-blocks, yield a file in which that keyword has no value."""
     for keyword in block.keywords:
         release = KEEPALIVED_KEYWORDS.get(block.name, {}).get(keyword.name, "after")
         if release.startswith("after") or [*map(int, release.split("."))] > [*map(int, RELEASE[1:].split("."))]:
@@ -86,7 +86,7 @@ def without_values(block: Block, around: str = "{}") -> Iterator[str]:
             yield around.replace("{}", keyword.name)
 
 
-def test_a_missing_value_that_keepalived_forgives_does_not_cost_the_file(library: Path) -> None:
+def test_missing_value_that_keepalived_accepts_does_not_reject_the_file(library: Path) -> None:
     def verdicts(keepalived: Keepalived) -> list[Verdict]:
         service = "virtual_server 10.0.0.2 80 {; protocol TCP; real_server 10.0.1.2 80 {; }; }"
         return [judge(keepalived, text.split("; ")) for text in without_values(BLOCKS[""], f"{service}; {{}}")]
@@ -97,7 +97,7 @@ def test_a_missing_value_that_keepalived_forgives_does_not_cost_the_file(library
     assert [difference.ours for difference in differences if difference.label == "refused"] == []
 
 
-def test_what_is_known_has_its_row_in_the_manual() -> None:
+def test_every_known_difference_is_documented() -> None:
     rows = {line.split(" | ")[0].removeprefix("| ") for line in DIFFERENCES.read_text().splitlines()}
     assert [known.row for known in KNOWN if known.row not in rows] == []
 
@@ -111,7 +111,7 @@ def test_what_is_known_has_its_row_in_the_manual() -> None:
     ],
     ids=["a master keeps its preempt_delay", "DR changes the port", "an instance tracks its own interface"],
 )
-def test_a_fault_of_the_compiler_is_found_and_shrunk(
+def test_injected_compiler_bug_is_found_and_shrunk(
     library: Path, monkeypatch: pytest.MonkeyPatch, module: object, name: str, fault: object, kind: str
 ) -> None:
     monkeypatch.setattr(module, name, fault)
@@ -120,7 +120,7 @@ def test_a_fault_of_the_compiler_is_found_and_shrunk(
     assert len(smallest.lines) <= 10, "\n".join(smallest.lines)
 
 
-def test_nothing_outside_can_be_written_or_reached(library: Path, tmp_path: Path) -> None:
+def test_sandbox_cannot_write_host_files_or_reach_host_sockets(library: Path, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def attempts(_: Keepalived) -> tuple[int | None, ...]:

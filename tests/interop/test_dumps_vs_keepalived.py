@@ -1,4 +1,4 @@
-"""The files that keepalived's signals write, beside real keepalived: probes and exporters read them line by line."""
+"""The dump files written on keepalived's signals match keepalived's, because probes and exporters parse them line by line."""
 
 from __future__ import annotations
 
@@ -48,11 +48,11 @@ vrrp_instance VI_1 {
 NETWORK = "ip link add v0 type veth peer name v1; ip link set v1 up; ip link set v0 up; ip addr add 10.9.0.1/24 dev v0"
 FILES = {signal.SIGUSR1: "keepalived.data", signal.SIGUSR2: "keepalived.stats", signal.SIGRTMIN + 2: "keepalived.json"}
 MOVING = re.compile(r"Last transition|Timeout|Command|Received|Sent")
-"""What differs between two runs, and a default that keepalived calls 0."""
+"""Lines that differ between any two runs, and a default that keepalived prints as 0."""
 
 
 def dumps(folder: Path, *command: str) -> dict[str, str]:
-    """Run a program in a namespace of its own until it is master; return its files."""
+    """Run a program in a new network namespace until it is master, and return its dump files."""
     folder.mkdir()
     (folder / "file.conf").write_text(CONFIGURATION)
     (folder / "file.conf").chmod(0o644)
@@ -63,11 +63,11 @@ def dumps(folder: Path, *command: str) -> dict[str, str]:
         starting = ["unshare", "--net", "sh", "-c", f'{NETWORK}; exec "$@"', "sh", *words]
         daemon = subprocess.Popen(starting, env=environment, stdout=log, stderr=log)
         try:
-            wait_until(lambda: "Entering MASTER STATE" in (folder / "log").read_text(), 20.0, "it is master")
+            wait_until(lambda: "Entering MASTER STATE" in (folder / "log").read_text(), 20.0, "the instance is master")
             found = {}
             for number, name in FILES.items():
                 daemon.send_signal(number)
-                wait_until((folder / name).exists, 10.0, f"{name} is there")
+                wait_until((folder / name).exists, 10.0, f"{name} exists")
                 wait_until(lambda name=name: (folder / name).stat().st_size > 0, 10.0, f"{name} is written")
                 found[name] = (folder / name).read_text()
             return found
@@ -80,7 +80,7 @@ def standing(text: str) -> list[str]:
     return [line for line in text.splitlines() if not MOVING.search(line)]
 
 
-def test_probes_and_exporters_find_what_they_look_for(tmp_path: Path) -> None:
+def test_data_stats_and_json_dumps_match_keepalived(tmp_path: Path) -> None:
     theirs = dumps(tmp_path / "keepalived", program("keepalived"))
     ours = dumps(tmp_path / "relevo", sys.executable, "-c", "from relevo.compat.keepalived.program import main; main()")
     assert standing(ours["keepalived.stats"]) == standing(theirs["keepalived.stats"])
@@ -92,6 +92,6 @@ def test_probes_and_exporters_find_what_they_look_for(tmp_path: Path) -> None:
 
 
 def comparable(found: dict[str, Any], keys: dict[str, Any]) -> dict[str, Any]:
-    """Return the values of ``keys`` that do not move; keepalived names scripts by their command."""
+    """Return the stable values among ``keys``. Scripts are excluded, because keepalived lists them by their command."""
     moving = ("last_transition", "advert_sent", "track_script")
     return {name: found[name] for name in keys if name not in moving}

@@ -1,6 +1,4 @@
-"""Real clusters of Relevo and of keepalived do what the simulator does with the same events
-(``tests.interop.failover_differential``).
-"""
+"""Real Relevo and keepalived clusters behave like the simulator for the same events (``failover_differential``)."""
 
 from __future__ import annotations
 
@@ -29,14 +27,14 @@ def assert_agree(trials: list[Trial]) -> None:
     for simulated_s, measured_s in (gap for trial in done if trial.agrees for gap in trial.verdicts[-1].gaps):
         assert simulated_s == pytest.approx(measured_s, rel=0.05, abs=UNCERTAIN_S)
     if not all(trial.agrees for trial in done):
-        pytest.skip("this machine is too busy to time a takeover")
+        pytest.skip("this host is too busy to time a takeover")
 
 
-def test_a_crash_and_a_return() -> None:
+def test_crash_and_recovery_match_the_simulator() -> None:
     pair_with_short_timers, crash = 11, (Event(0.0, Trouble.CRASH, "lb1", 2.5),)
     assert_agree([Trial(pair_with_short_timers, crash, keepalived) for keepalived in ("", program("keepalived"))])
 
 
 @pytest.mark.full
-def test_random_histories() -> None:
+def test_random_scenarios_match_the_simulator() -> None:
     assert_agree([trial_of(seed, keepalived) for seed in seeds(0, 30) for keepalived in ("", program("keepalived"))])

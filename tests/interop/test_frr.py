@@ -1,4 +1,4 @@
-"""Relevo and FRR's vrrpd on one LAN: version 3 in both families, in both directions."""
+"""Relevo and FRR's vrrpd on one LAN: VRRPv3 over IPv4 and IPv6, with each program as the preferred master."""
 
 from __future__ import annotations
 
@@ -48,11 +48,11 @@ ADDRESSES = {"IPv4": ("192.168.6.240",), "IPv6": ("fe80::240", "2001:db8:6::240"
 
 
 class Pair:
-    """Relevo on one machine, vrrpd with priority 120 on the other."""
+    """Relevo on one host, and vrrpd with priority 120 on the other."""
 
     def __init__(self, family: str, priority: int) -> None:
         self.family = family
-        self.folder = Path(tempfile.mkdtemp(prefix="relevo-frr-"))  # of a user who may not enter the lab's
+        self.folder = Path(tempfile.mkdtemp(prefix="relevo-frr-"))  # the frr user cannot access the lab's directory
         self.ours, self.theirs = Host("director-1", "192.168.6.251"), Host("frr", "192.168.6.252")
         topology = Topology(IPv4Network("192.168.6.0/24"), [self.ours, self.theirs], [], Host("client", "192.168.6.250"))
         self.cluster = Cluster(topology, Namespaces())
@@ -62,7 +62,7 @@ class Pair:
         self.ours.configuration = compile_text(text, self.ours.file).configuration
 
     def start_theirs(self) -> None:
-        """vrrpd wants a macvlan with the virtual hardware address and the addresses; it sets it up and down."""
+        """Start vrrpd. It needs an existing macvlan with the virtual MAC address and the VIPs, which it sets up and down."""
         ipv6 = self.family == "IPv6"
         with self.cluster.stage.inside(self.theirs), netlink() as ip:
             address = f"00:00:5e:00:0{2 if ipv6 else 1}:{VRID:02x}"
@@ -80,10 +80,10 @@ class Pair:
             argv += ["--vty_socket", str(self.folder), "-z", str(self.folder / "zserv"), "-P", "0", "--log", "stdout"]
             key = self.theirs.name if name == "vrrpd" else name
             self.cluster.run_in(self.theirs, key, argv, self.cluster.folder / f"{name}.log")
-            wait_until((self.folder / f"{name}.pid").exists, 10, f"{name} runs")
+            wait_until((self.folder / f"{name}.pid").exists, 10, f"{name} is running")
 
     def their_state(self) -> str:
-        """What vrrpd says of its router."""
+        """Return the state that vrrpd reports for its virtual router."""
         argv = ["vtysh", "--vty_socket", str(self.folder), "-d", "vrrpd", "-c", "show vrrp json"]
         with self.cluster.stage.inside(self.theirs):
             done = subprocess.run(argv, capture_output=True, text=True, check=False)
@@ -115,19 +115,19 @@ def pair(family: str, request: pytest.FixtureRequest) -> Iterator[Pair]:
 
 
 @pytest.mark.parametrize("pair", [150], indirect=True)
-def test_vrrpd_yields_to_a_higher_relevo_and_takes_over_from_it(pair: Pair) -> None:
+def test_higher_priority_relevo_preempts_vrrpd_and_vrrpd_takes_over_after_a_crash(pair: Pair) -> None:
     pair.start_theirs()
     wait_until(lambda: pair.their_state() == "Master", 15, f"vrrpd is master: {pair.their_state()}")
     pair.cluster.start_director(pair.ours)
     wait_for_state(pair.cluster, pair.ours, "MASTER")
-    wait_until(lambda: pair.their_state() == "Backup", 5, f"vrrpd yields: {pair.their_state()}")
+    wait_until(lambda: pair.their_state() == "Backup", 5, f"vrrpd is backup: {pair.their_state()}")
     assert pair.cluster.snapshot(pair.ours).director.instances[0].refused == {}
     pair.cluster.crash_director(pair.ours)
     wait_until(lambda: pair.their_state() == "Master", 5, f"vrrpd takes over: {pair.their_state()}")
 
 
 @pytest.mark.parametrize("pair", [100], indirect=True)
-def test_relevo_follows_a_higher_vrrpd_and_takes_over_from_it(pair: Pair) -> None:
+def test_higher_priority_vrrpd_preempts_relevo_and_relevo_takes_over_after_link_loss(pair: Pair) -> None:
     pair.cluster.start_director(pair.ours)
     wait_for_state(pair.cluster, pair.ours, "MASTER")
     pair.start_theirs()

@@ -1,4 +1,4 @@
-"""Relevo and real keepalived on one LAN: each takes over from the other and yields to it."""
+"""Relevo and keepalived on one LAN: each program takes over from the other and is preempted by it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.scale import cell
 pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces")]
 
 REFUSALS = re.compile(r"invalid|mismatch|incorrect|bad |ignor|drop|wrong|unexpected|malformed|expected|unknown|error", re.I)
-"""Words in keepalived's log lines about a refused advert."""
+"""Words that appear in keepalived's log lines about a rejected advert."""
 HARMLESS = re.compile(
     r"Assigned address|SECURITY VIOLATION|Command line|script|Unable to (access|open)|Warning - .*not running"
     r"|dropping priv|Error \d+ \(.*\) sending",  # keepalived sends while its link is down
@@ -68,20 +68,20 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
     pair.close()
 
 
-def test_each_takes_over_from_the_other_and_yields_to_it(pair: Pair) -> None:
+def test_takeover_and_preemption_work_between_relevo_and_keepalived(pair: Pair) -> None:
     high, low = pair.nodes
     pair.start(low)
     pair.wait_for_master(low)
     pair.start(high)
-    pair.wait_for_master(high, 12, low)  # the lower one became backup
+    pair.wait_for_master(high, 12, low)  # the lower-priority node became backup
     refused = {**pair.refused(high), **pair.refused(low)}
     pair.crash(high)
-    pair.wait_for_master(low)  # took over by the timer
+    pair.wait_for_master(low)  # takeover after the master down timer
     pair.revive(high)
     pair.wait_for_master(high, 12, low)
     pair.stop(high)
-    took = pair.wait_for_master(low, 3)  # took over by priority 0: sooner than the timer
-    assert took < 1.5, f"priority 0 was not understood: {took:.2f} s"
+    took = pair.wait_for_master(low, 3)  # takeover on priority 0, before the timer expires
+    assert took < 1.5, f"the priority 0 advert had no effect: {took:.2f} s"
     refused |= pair.refused(low)
     assert refused == {}, pair.logs()
     for node in pair.nodes:

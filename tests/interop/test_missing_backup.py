@@ -1,4 +1,4 @@
-"""A master notices that its backup, a real keepalived, cannot take over; a restart of it is no news."""
+"""A master detects that its keepalived backup cannot take over, and clears the problem when the backup is restarted."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
         made.close()
 
 
-def test_a_master_knows_that_keepalived_does_not_run_on_its_backup(pair: Pair) -> None:
-    missed_then_back(pair, pair.stop, "no program there speaks VRRP", 20)
+def test_master_reports_that_keepalived_is_stopped_on_the_backup(pair: Pair) -> None:
+    missed_then_back(pair, pair.stop, "no VRRP daemon is running on the peer", 20)
 
 
 @pytest.mark.full
-def test_a_master_knows_that_its_backup_is_gone(pair: Pair) -> None:
-    missed_then_back(pair, pair.crash, "the host does not answer", 30)
+def test_master_reports_that_the_backup_host_is_down(pair: Pair) -> None:
+    missed_then_back(pair, pair.crash, "host unreachable", 30)
 
 
 def missed_then_back(pair: Pair, end: Callable[[Node], None], reason: str, limit_s: float) -> None:
@@ -46,7 +46,7 @@ def missed_then_back(pair: Pair, end: Callable[[Node], None], reason: str, limit
 
     assert problems() == []
     end(backup)
-    wait_until(lambda: problems() == [(Kind.BACKUP_UNREACHABLE, reason)], limit_s, f"the master says: {reason}")
+    wait_until(lambda: problems() == [(Kind.BACKUP_UNREACHABLE, reason)], limit_s, f"the master reports: {reason}")
     pair.revive(backup)
-    wait_until(lambda: problems() == [], 20, "the backup is there again")
+    wait_until(lambda: problems() == [], 20, "the problem is cleared")
     assert {each.restarts for each in pair.cluster.snapshot(master.host).workers} == {0}

@@ -1,8 +1,8 @@
-"""Pools beside real keepalived: the same file and the same failures in two network namespaces, one program each. The tables of
-IPVS must be the same after every event, and what the pipes say in the end.
+"""Server pools compared with keepalived, with the same file and the same failures in one network namespace per program.
 
-Each virtual server is a history of its own: its quorum, hysteresis, sorry server, weights and the rest are drawn at random, and
-so is the one of its real servers that goes or returns with each event. ``RELEVO_SEED`` begins another draw.
+The IPVS tables must match after every event, and the notify FIFO output must match at the end. Each virtual server is a separate
+scenario: its quorum, hysteresis, sorry server, weights and other settings are random, and so is the real server that fails or
+recovers in each event. ``RELEVO_SEED`` selects another seed.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ pytestmark = [pytest.mark.namespaces, pytest.mark.usefixtures("namespaces"), pyt
 HISTORIES, EVENTS = 210, sized(3, 8)
 SEED = int(os.environ.get("RELEVO_SEED", "1"))
 EVERY_S: Final = 2
-"""Seconds between the checks of a server."""
+"""Check interval in seconds."""
 SETTLED_S: Final = 3.0 * EVERY_S
-"""Nothing has changed for so long: every check has run, and what follows from it is done."""
+"""After this time without a change, every check has run and its result has been applied."""
 DIFFERING_S: Final = 4 * SETTLED_S
-"""Tables that differ have so long: one of the programs may have been kept waiting."""
+"""Extra time for tables that differ, because one of the programs may have been delayed."""
 LIMIT_S: Final = 180.0
 PORT: Final = 80
 
@@ -52,7 +52,7 @@ def address(number: int, server: int) -> str:
 
 
 def drawn_service(number: int) -> tuple[str, str, int]:
-    """Return the block of a virtual server, the same in a line, and how many real servers it has."""
+    """Return a random ``virtual_server`` block, a one-line summary of it, and its number of real servers."""
     draw = random.Random(f"{SEED} {number}")
     weights = [draw.choice((0, 1, 1, 1, 2, 3)) for _ in range(draw.randint(2, 4))]
     total = max(1, sum(weights))
@@ -63,7 +63,7 @@ def drawn_service(number: int) -> tuple[str, str, int]:
         lines.append(f"sorry_server 10.9.0.{number} 80")
         lines += ["sorry_server_inhibit"] * (draw.random() < 0.4)
     servers = [f"weight {weight}" + "\ninhibit_on_failure" * (draw.random() < 0.1) for weight in weights]
-    check = "TCP_CHECK {\nconnect_timeout 60\nretry 0\n}"  # a server that is gone refuses; none is to fail on a slow machine
+    check = "TCP_CHECK {\nconnect_timeout 60\nretry 0\n}"  # a stopped server refuses; a slow host must not cause timeouts
     blocks = [f"real_server {address(number, n)} {PORT} {{\n{own}\n{check}\n}}" for n, own in enumerate(servers)]
     head = f"protocol TCP\ndelay_loop {EVERY_S}\nwarmup 0\nlb_algo rr\nlb_kind NAT"
     text = "\n".join((f"virtual_server 10.7.0.{number} {PORT} {{", head, *lines, *blocks, "}\n"))
@@ -74,7 +74,7 @@ SERVICES: Final = {number: drawn_service(number) for number in range(1, HISTORIE
 
 
 class Side:
-    """One program in a namespace of its own, with its real servers and its pipe."""
+    """One program in its own network namespace, with its real servers and its notify FIFO."""
 
     def __init__(self, name: str, argv: list[str], folder: Path, spaces: NetworkNamespaces, blocks: list[str]) -> None:
         self.name = name
@@ -107,10 +107,10 @@ class Side:
                 try:
                     key.fileobj.accept()[0].close()  # type: ignore[union-attr]
                 except OSError:
-                    pass  # closed meanwhile
+                    pass  # the listener was closed in the meantime
 
     def turn(self, server: str) -> None:
-        """Let a server go or return."""
+        """Stop a running server, or start a stopped one."""
         present = self._listeners.pop(server, None)
         if present is not None:
             self._selector.unregister(present)
@@ -133,11 +133,11 @@ class Side:
         return found
 
     def said_of(self, number: int) -> list[str]:
-        """Return what the log says of a virtual server."""
+        """Return the log lines about a virtual server."""
         return [line for line in self.log.read_text().splitlines() if f"10.7.0.{number}:" in line or f"10.8.{number}." in line]
 
     def read_events(self) -> None:
-        """Count what the pipe says."""
+        """Count the lines that are waiting in the FIFO."""
         try:
             while data := os.read(self._pipe, 1 << 16):
                 self.events.update(filter(None, data.decode().replace("\0", "").splitlines()))
@@ -145,7 +145,7 @@ class Side:
             pass
 
     def stop(self) -> None:
-        """Stop the program; its pipe says what went with it."""
+        """Stop the program and read its shutdown events from the FIFO."""
         assert self._process is not None
         self._process.send_signal(signal.SIGTERM)
         self._process.wait(60)
@@ -165,9 +165,9 @@ class Side:
 
 @pytest.fixture
 def without_ipvs() -> None:
-    """Skip where keepalived has no IPVS to keep."""
+    """Skip the test if the kernel has no IPVS, which keepalived needs."""
     if ipvs.unavailable_reason():
-        pytest.skip(f"no pools of keepalived: {ipvs.unavailable_reason()}")
+        pytest.skip(f"keepalived cannot run virtual servers: {ipvs.unavailable_reason()}")
 
 
 @pytest.fixture
@@ -203,7 +203,7 @@ def settle(sides: list[Side]) -> list[Table]:
     while True:
         present = [side.table() for side in sides]
         now = time.monotonic()
-        if present != former or any(len(table) < HISTORIES for table in present):  # one has not begun yet
+        if present != former or any(len(table) < HISTORIES for table in present):  # a short table is still being filled
             former, since = present, now
         if now - since > (SETTLED_S if present[0] == present[1] else DIFFERING_S) or now > until:
             return present
@@ -212,11 +212,11 @@ def settle(sides: list[Side]) -> list[Table]:
         time.sleep(0.2)
 
 
-def test_tables_and_events_are_keepalived_s_after_every_event(sides: list[Side]) -> None:
+def test_ipvs_tables_and_fifo_events_match_keepalived(sides: list[Side]) -> None:
     draw = random.Random(SEED)
     servers = {number: [address(number, server) for server in range(count)] for number, (_, _, count) in SERVICES.items()}
     dead = {server for each in servers.values() for server in each if draw.random() < 0.2}
-    history = {number: [f"at first without {[s for s in each if s in dead]}"] for number, each in servers.items()}
+    history = {number: [f"initially down: {[s for s in each if s in dead]}"] for number, each in servers.items()}
 
     def compare(what: str) -> None:
         theirs, ours = settle(sides)
@@ -235,7 +235,7 @@ def test_tables_and_events_are_keepalived_s_after_every_event(sides: list[Side])
                 if server not in dead:
                     side.turn(server)
         side.start()
-    compare("the start")
+    compare("startup")
     for event in range(EVENTS):
         for number, each in servers.items():
             server = draw.choice(each)
@@ -247,4 +247,4 @@ def test_tables_and_events_are_keepalived_s_after_every_event(sides: list[Side])
         side.stop()
     theirs, ours = (side.events for side in sides)
     differing = [f"{line}: {theirs[line]}, {ours[line]}" for line in sorted(theirs | ours) if theirs[line] != ours[line]]
-    assert not differing, "lines of the pipe, and how often keepalived and Relevo wrote them\n" + "\n".join(differing)
+    assert not differing, "FIFO lines with different counts (keepalived, Relevo)\n" + "\n".join(differing)

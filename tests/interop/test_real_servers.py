@@ -1,6 +1,6 @@
-"""The checks against servers that people run: nginx, Knot DNS and aiosmtpd.
+"""Health checks against real servers: nginx, Knot DNS and aiosmtpd.
 
-keepalived judges the same servers on a kernel with IPVS: ``tests/uml`` runs that test under one.
+The comparison with keepalived needs a kernel with IPVS, so ``tests/uml`` runs that test under one.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ www 60 A 192.0.2.2
 
 
 def checked(block: str) -> Result:
-    """Compile a check as a file has it, and run it once; return the result without the certificate of the server."""
+    """Compile a check block, run it once, and return the result without the server's certificate."""
     text = f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\nreal_server {ADDRESS} 80 {{\n{block}\n}}\n}}"
     found = compile_text(text, "f")
     assert [f.message for f in found.findings if f.severity.value in ("error", "fatal")] == []
@@ -92,14 +92,14 @@ def checked(block: str) -> Result:
 def await_answer(block: str, process: subprocess.Popen[bytes]) -> None:
     ends = time.monotonic() + 20.0
     while not checked(block).passed:
-        assert process.poll() is None, "the server has ended"
-        assert time.monotonic() < ends, "the server does not answer"
+        assert process.poll() is None, "the server has exited"
+        assert time.monotonic() < ends, "the server does not respond"
         time.sleep(0.05)
 
 
 @contextlib.contextmanager
 def web_server(folder: Path) -> Iterator[tuple[int, int]]:
-    """Run nginx; yield its ports, without and with TLS."""
+    """Run nginx and yield its HTTP and HTTPS ports."""
     plain, secure = free_ports(2)
     self_signed(folder)
     (folder / "pages").mkdir()
@@ -129,12 +129,12 @@ PAGES = [
     (f"path /\ndigest {DIGEST}", "http_protocol 1.0C", Result(detail="status 200")),
     ("path /\nregex \"[0-9]+ shards are up\"", "", Result(detail="status 200")),
     ("path /\nregex down\nregex_no_match", "", Result(detail="status 200")),
-    ("path /\nregex down", "", Result(Failure.REGEX, "/ does not have 'down'")),
-    ("path /moved", "", Result(Failure.STATUS, "302 for /moved, wanted 200-299")),
+    ("path /\nregex down", "", Result(Failure.REGEX, "/ does not match 'down'")),
+    ("path /moved", "", Result(Failure.STATUS, "302 for /moved, expected 200-299")),
     ("path /moved\nstatus_code 200 300-399", "", Result(detail="status 302")),
-    ("path /gone", "", Result(Failure.STATUS, "410 for /gone, wanted 200-299")),
+    ("path /gone", "", Result(Failure.STATUS, "410 for /gone, expected 200-299")),
     ("path /empty", "http_protocol 1.1", Result(detail="status 204")),
-    ("path /missing?a=b&c", "", Result(Failure.STATUS, "404 for /missing?a=b&c, wanted 200-299")),
+    ("path /missing?a=b&c", "", Result(Failure.STATUS, "404 for /missing?a=b&c, expected 200-299")),
     ("path /\nvirtualhost shop.example.com\nregex shop", "", Result(detail="status 200")),
     ("path /\nregex shop", "virtualhost shop.example.com", Result(detail="status 200")),
 ]  # fmt: skip
@@ -142,7 +142,7 @@ PAGES = [
 
 @pytest.mark.parametrize(("url", "more", "result"), PAGES)
 @pytest.mark.parametrize("kind", ["HTTP_GET", "SSL_GET"])
-def test_nginx(nginx: tuple[int, int], kind: str, url: str, more: str, result: Result) -> None:
+def test_http_checks_against_nginx(nginx: tuple[int, int], kind: str, url: str, more: str, result: Result) -> None:
     port = nginx[kind == "SSL_GET"]
     assert checked(f"{kind} {{\nconnect_port {port}\n{more}\nurl {{\n{url}\n}}\n}}") == result
 
@@ -177,11 +177,11 @@ NAMES = [
 
 
 @pytest.mark.parametrize(("body", "result"), NAMES)
-def test_knot(knot: int, body: str, result: Result) -> None:
+def test_dns_checks_against_knot(knot: int, body: str, result: Result) -> None:
     assert checked(f"DNS_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{body}\n}}") == result
 
 
-def test_a_datagram_of_ones_own_gets_an_answer_of_a_name_server(knot: int) -> None:
+def test_udp_check_with_dns_payload_matches_the_reply(knot: int) -> None:
     question = dns.query(7, "www.example.org", 1)
     wanted = "payload " + question.hex(" ") + "\nrequire_reply 00 07 XX X0\nmin_reply_length 40"
     assert checked(f"UDP_CHECK {{\nconnect_port {knot}\nconnect_timeout 2\n{wanted}\n}}").passed
@@ -190,7 +190,7 @@ def test_a_datagram_of_ones_own_gets_an_answer_of_a_name_server(knot: int) -> No
 
 
 class MailHost:
-    """A handler of aiosmtpd, which answers HELO with the status that the client has for its name."""
+    """An aiosmtpd handler that answers HELO with the status code that the client sends as its name."""
 
     async def handle_HELO(self, server: object, session: object, envelope: object, name: str) -> str:
         return f"{name if name.isdecimal() else 250} mail.example.org"
@@ -199,7 +199,7 @@ class MailHost:
 @pytest.mark.slow
 @pytest.mark.namespaces
 @pytest.mark.usefixtures("lone_host")
-def test_keepalived_passes_and_fails_the_same_checks(tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_check_results_match_keepalived(tmp_path_factory: pytest.TempPathFactory) -> None:
     skip_without_ipvs()
     with contextlib.ExitStack() as running:
         plain, secure = running.enter_context(web_server(tmp_path_factory.mktemp("nginx")))

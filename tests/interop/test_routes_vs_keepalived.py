@@ -1,4 +1,4 @@
-"""Routes and rules that follow the master: ``ip`` shows the same for keepalived and for Relevo, as master and as backup."""
+"""Virtual routes and rules: ``ip`` shows the same for keepalived and Relevo as master, and none after they stop."""
 
 from __future__ import annotations
 
@@ -32,26 +32,26 @@ ENTRIES = 9
 
 
 def listed(pair: Pair, node: Node) -> list[str]:
-    """What ``ip`` shows of a director's routes and rules, without those of the system."""
+    """Return a director's routes and rules as ``ip`` shows them, without the system's own."""
     found = []
     with pair.cluster.stage.inside(node.host):
         for command in ("route show table all proto keepalived", "rule show"):
             text = subprocess.run(["ip", "-4", *command.split()], check=True, capture_output=True, text=True).stdout
-            joined = re.sub(r"\n\s+", " ", text)  # next hops have lines of their own
-            # A route without a gateway has the scope that ip-route(8) gives it; keepalived's is global.
+            joined = re.sub(r"\n\s+", " ", text)  # next hops are printed on separate lines
+            # Relevo gives a route without a gateway link scope, as ip-route(8) does; keepalived uses global scope.
             found += [" ".join(line.replace(" scope link", "").split()) for line in joined.splitlines()]
     return sorted(line for line in found if not re.search(r"lookup (local|main|default)$", line))
 
 
 def shown_by(name: str) -> list[str]:
-    """What a master has, run by one of the programs; afterwards it must be gone."""
+    """Return the routes and rules that a program installs as master, and check that it removes them when it stops."""
     pair = Pair((name, name), version=3, interval=0.1, more=ROUTES, keepalived=program("keepalived"))
     node = pair.nodes[0]
     try:
         pair.start(node)
         pair.wait_for_master(node)
-        wait_until(lambda: len(listed(pair, node)) >= ENTRIES, 10, f"{name} has set its routes\n{pair.logs()}")
-        time.sleep(0.2)  # one too many would follow at once
+        wait_until(lambda: len(listed(pair, node)) >= ENTRIES, 10, f"{name} has installed its routes\n{pair.logs()}")
+        time.sleep(0.2)  # an unexpected extra entry would appear by now
         shown = listed(pair, node)
         pair.stop(node)
         wait_until(lambda: not listed(pair, node), 10, f"{name} has removed its routes")
@@ -60,5 +60,5 @@ def shown_by(name: str) -> list[str]:
         pair.close()
 
 
-def test_both_set_the_same_routes_and_take_them_away() -> None:
+def test_virtual_routes_and_rules_match_keepalived_and_are_removed_on_stop() -> None:
     assert shown_by("relevo") == shown_by("keepalived")

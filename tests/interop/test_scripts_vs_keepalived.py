@@ -1,6 +1,7 @@
-"""What scripts get from real keepalived and from Relevo, started with the same command line: each script writes it down.
+"""Scripts get the same arguments and environment from keepalived and Relevo. Each script records what it receives.
 
-keepalived runs those of virtual servers only on a kernel with IPVS: ``tests/uml`` runs that test under one.
+Both daemons are started with the same command line. keepalived runs the scripts of virtual servers only on a kernel with IPVS, so
+``tests/uml`` runs that test under one.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ from tests.netns.conftest import wait_until
 pytestmark = [pytest.mark.namespaces, pytest.mark.slow, pytest.mark.usefixtures("lone_host")]
 
 RECORDER = """#!/bin/sh
-trap "" TERM # which keepalived sends to its scripts when it ends
+trap "" TERM # keepalived sends SIGTERM to its scripts when it exits
 streams=$(readlink /proc/$$/fd/0 /proc/$$/fd/1 /proc/$$/fd/2 | cut -d: -f1)
 {
     echo "arguments=$(printf '<%s>' "$@")"
     echo "user=$(id -u)"; echo "group=$(id -g)"; echo "groups=$(id -G)"
-    echo "folder=$(pwd -P)"
+    echo "directory=$(pwd -P)"
     printf 'input=%s\\noutput=%s\\nerrors=%s\\n' $streams
     echo "nice, real-time priority, policy=$(cut -d' ' -f19,40,41 /proc/$$/stat)"
     echo "oom_score_adj=$(cat /proc/$$/oom_score_adj)"
@@ -134,19 +135,19 @@ virtual_server 192.0.2.102 80 {
 }
 """
 DIFFERENCES = {
-    ("errors", "/dev/null", "pipe"),  # the last line is the reason of a script that fails
-    ("$LC_CTYPE", None, "C.UTF-8"),  # Python sets it where the environment names no locale (PEP 538)
+    ("errors", "/dev/null", "pipe"),  # Relevo reports the last line of stderr when a script fails
+    ("$LC_CTYPE", None, "C.UTF-8"),  # Python sets it if the environment has no locale (PEP 538)
 }
-"""What differs, with keepalived's value and ours. docs/reference/keepalived-differences.md has both."""
+"""Known differences as (label, keepalived's value, Relevo's value). docs/reference/keepalived-differences.md lists both."""
 
 Records = dict[str, dict[str, str]]
 
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """One that the users of scripts can reach."""
+    """A directory that all script users can access."""
     if Path("/proc/self/uid_map").read_text().split()[2] == "1":
-        pytest.skip("a user namespace has no other users")
+        pytest.skip("this user namespace has only one user")
     subprocess.run([program("ip"), "address", "add", "192.0.2.1/24", "dev", "eth0"], check=True)
     with tempfile.TemporaryDirectory() as name:
         os.chmod(name, 0o1777)
@@ -154,7 +155,7 @@ def folder() -> Iterator[Path]:
 
 
 def records_of(daemon: str, text: str, at_start: str, at_stop: str, folder: Path) -> Records:
-    """Run a daemon until the scripts of ``at_start`` have run, and stop it; return what each script got."""
+    """Run a daemon until the ``at_start`` scripts have run, then stop it; return the record of each script."""
     recorder, records = folder / "record", folder / "records"
     recorder.write_text(RECORDER)
     recorder.chmod(0o755)
@@ -176,7 +177,7 @@ def records_of(daemon: str, text: str, at_start: str, at_stop: str, folder: Path
 
 
 def compare(text: str, at_start: str, at_stop: str, folder: Path) -> Records:
-    """Return what scripts get from keepalived, if they get the same from us."""
+    """Assert that scripts get the same from both programs, and return keepalived's records."""
     theirs = records_of(program("keepalived"), text, at_start, at_stop, folder)
     ours = records_of(str(Path(sys.executable).with_name("relevo-keepalived")), text, at_start, at_stop, folder)
     assert ours.keys() == theirs.keys()
@@ -190,13 +191,13 @@ def compare(text: str, at_start: str, at_stop: str, folder: Path) -> Records:
     return theirs
 
 
-def test_scripts_of_vrrp_and_of_the_daemon(folder: Path) -> None:
+def test_vrrp_and_daemon_scripts_get_the_same_environment_as_in_keepalived(folder: Path) -> None:
     at_start = "fifo backup instance-BACKUP group-BACKUP master instance-MASTER group-MASTER group-master"
     records = compare(VRRP, at_start, "stop instance-STOP group-STOP shutdown", folder)
     assert records["instance-MASTER"]["arguments"] == "<instance><INSTANCE><A><MASTER><150>"
 
 
-def test_scripts_of_virtual_servers(folder: Path) -> None:
+def test_virtual_server_scripts_get_the_same_environment_as_in_keepalived(folder: Path) -> None:
     skip_without_ipvs()
     records = compare(SERVICES, "up quorum-up down quorum-down", "", folder)
     assert records["misc-default"]["arguments"] == "<misc-default><a b>"

@@ -1,7 +1,7 @@
-"""SSL_GET on ``openssl s_server`` with suites, keys and versions of all ages: Relevo's verdict beside keepalived's.
+"""SSL_GET against ``openssl s_server`` with old and new cipher suites, keys and TLS versions, compared with keepalived.
 
-``genhash`` is keepalived's own checker, run once and without IPVS. Both are asked in processes of their own, because OpenSSL
-reads its configuration once.
+``genhash`` runs keepalived's checker once, without IPVS. Both checkers run in separate processes, because OpenSSL reads its
+configuration only once.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, int]]:
             )
             running.callback(server.kill)
             assert server.stdout is not None
-            assert b"ACCEPT\n" in server.stdout, f"no server with {name}"
+            assert b"ACCEPT\n" in server.stdout, f"the server for {name} did not start"
         yield by_name
 
 
@@ -80,13 +80,13 @@ def read_by_keepalived(ports: dict[str, int], settings: str, folder: Path) -> di
     return {name: digest[0] for name, output in outputs.items() if (digest := re.search(r"\b[0-9a-f]{32}\b", output))}
 
 
-@pytest.mark.parametrize("settings", ["", HARDENED], ids=["usual", "hardened"])
-def test_the_same_servers_pass_with_the_same_digest(ports: dict[str, int], settings: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("settings", ["", HARDENED], ids=["default", "hardened"])
+def test_same_servers_pass_with_the_same_digest_as_in_keepalived(ports: dict[str, int], settings: str, tmp_path: Path) -> None:
     theirs = read_by_keepalived(ports, settings, tmp_path)
     assert "key exchange by RSA" in theirs
     assert "no encryption" not in theirs
     assert read_by_relevo(ports, settings, tmp_path) == theirs
 
 
-def test_a_system_that_allows_old_versions_has_them_checked(ports: dict[str, int], tmp_path: Path) -> None:
+def test_old_tls_versions_pass_if_the_system_configuration_allows_them(ports: dict[str, int], tmp_path: Path) -> None:
     assert set(SERVERS) - set(read_by_relevo(ports, LENIENT, tmp_path)) == {"Camellia", "no encryption"}

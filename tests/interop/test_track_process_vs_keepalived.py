@@ -1,6 +1,6 @@
-"""``vrrp_track_process`` beside real keepalived: the same priorities on the wire when a process comes, goes and comes again.
+"""``vrrp_track_process`` compared with keepalived: the advertised priorities match as a process starts, exits and restarts.
 
-The kernel reports processes in the initial network namespace alone, so both programs run there, each on a cable of its own.
+The kernel sends process events only to the initial network namespace, so both programs run there, each on its own veth pair.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ CASES: list[Case] = [("process", weight, reverse, scope) for weight in WEIGHTS f
 
 
 def kernel_reports_processes() -> bool:
-    """Whether events of this test's own children arrive."""
+    """Whether the kernel delivers process events for the children of this test."""
     watcher = ProcessWatcher()
     watcher.open()
     try:
@@ -45,7 +45,7 @@ def kernel_reports_processes() -> bool:
 
 
 class Side:
-    """One program, its cable, and a process that it tracks."""
+    """One program, its veth pair, and the process that it tracks."""
 
     def __init__(self, name: str, folder: Path, keepalived: str) -> None:
         self.name = name
@@ -127,7 +127,7 @@ class Side:
 @pytest.fixture
 def sides(tmp_path: Path) -> Iterator[list[Side]]:
     if os.geteuid() != 0 or not kernel_reports_processes():
-        pytest.skip("the kernel reports no processes to this namespace")
+        pytest.skip("the kernel sends no process events to this namespace")
     keepalived = program("keepalived")
     made: list[Side] = []
     try:
@@ -139,14 +139,14 @@ def sides(tmp_path: Path) -> Iterator[list[Side]]:
             side.close()
 
 
-def test_priorities_follow_the_process_as_keepalived_s_do(sides: list[Side]) -> None:
+def test_track_process_priorities_match_keepalived(sides: list[Side]) -> None:
     compared = set(range(1, len(CASES) + 1))
 
     def compare(step: str) -> dict[int, int]:
         theirs, ours = settle(sides, compared)
         differing = {CASES[n - 1]: (theirs.get(n), ours.get(n)) for n in compared if theirs.get(n) != ours.get(n)}
         assert differing == {}, f"{step}: case: (keepalived, Relevo)"
-        assert theirs, f"{step}: both are silent"
+        assert theirs, f"{step}: neither program sends adverts"
         return theirs
 
     for side in sides:

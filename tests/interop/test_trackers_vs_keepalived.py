@@ -1,8 +1,8 @@
-"""Trackers beside real keepalived: the same file on two LANs, one program each. The priorities on the wire, the silence of
-FAULT and the notifications must be the same, before and after every change of what is tracked, and after a reload.
+"""Trackers compared with keepalived, with the same file on one LAN per program.
 
-96 virtual routers in one file: what is tracked, its weight, reverse, and whether an instance or its sync group tracks it. One
-script has no result while a file is there, so that what it says is not known at the start.
+The advertised priorities, the absence of adverts in FAULT, and the notifications must match before and after every change of a
+tracked object, and after a reload. The file has 96 instances, which vary the tracked object, its weight, ``reverse``, and whether
+the instance or its sync group tracks it. One script blocks while a file exists, so its result is unknown at startup.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ KEYWORDS = {
 }
 BASE = 100
 QUIET_S = 2.6
-"""An instance that sent no advert for so long is silent: adverts come every second."""
+"""An instance without an advert for this long has stopped advertising. The advert interval is one second."""
 SETTLE_S = 40.0
 
 
 def configuration(folder: Path, weights: dict[int, int], cases: Sequence[Case] = CASES, interface: str = "eth0") -> str:
-    """The file; ``weights`` replaces those of ``cases``, as a reload does."""
+    """Return the configuration text. ``weights`` replaces the weights of ``cases``, for the reload."""
     out = [
         f"global_defs {{\n  script_user root\n  enable_script_security\n  vrrp_garp_master_delay 0\n}}\n"
         f'vrrp_script chk {{\n  script "/usr/bin/test -e {folder}/ok"\n  interval 1\n}}\n'
@@ -73,15 +73,15 @@ def configuration(folder: Path, weights: dict[int, int], cases: Sequence[Case] =
 
 
 class Speaks(Protocol):
-    """A program whose adverts are heard."""
+    """A program whose adverts are captured."""
 
     def priorities(self) -> dict[int, int]:
-        """The priority that each virtual router advertises now; a silent one is left out."""
+        """Return the priority that each virtual router currently advertises, omitting those that send no adverts."""
         ...
 
 
 class Side:
-    """One program on a LAN of its own, and a listener beside it."""
+    """One program on its own LAN, and a socket that captures its adverts."""
 
     def __init__(self, name: str, keepalived: str) -> None:
         self.name = name
@@ -108,7 +108,7 @@ class Side:
         self.set(up=True, ok=True, mode=0)
 
     def set(self, *, up: bool, ok: bool, mode: int) -> None:
-        """Change everything that is tracked."""
+        """Set the state of all tracked objects."""
         with self.cluster.stage.inside(self.node), netlink() as net:
             for end in ("t0", "t1"):
                 net.link("set", index=net.link_lookup(ifname=end)[0], state="up" if up else "down")
@@ -147,13 +147,13 @@ class Side:
                 self.heard[payload[1]] = (time.monotonic(), payload[2])
 
     def priorities(self) -> dict[int, int]:
-        """The priority that each virtual router advertises now; a silent one is left out."""
+        """Return the priority that each virtual router currently advertises, omitting those that send no adverts."""
         self.listen()
         now = time.monotonic()
         return {number: priority for number, (at, priority) in sorted(self.heard.items()) if priority and now - at < QUIET_S}
 
     def events(self) -> dict[str, Counter[str]]:
-        """The states that each instance and group was notified of, counted."""
+        """Return how often each instance and group was notified of each state."""
         path = self.folder / "events"
         found: dict[str, Counter[str]] = {}
         for line in path.read_text().splitlines() if path.exists() else ():
@@ -181,7 +181,7 @@ def named(number: int) -> str:
 
 
 def settle(sides: Sequence[Speaks], compared: set[int]) -> tuple[dict[int, int], dict[int, int]]:
-    """Wait until both sides have said the same for a while, or the time is over; return what each says. Silence is no answer."""
+    """Wait until both programs advertise the same stable, non-empty priorities, or until the timeout; return both."""
     until, since = time.monotonic() + SETTLE_S, time.monotonic()
     former = None
     while True:
@@ -195,10 +195,10 @@ def settle(sides: Sequence[Speaks], compared: set[int]) -> tuple[dict[int, int],
 
 
 FORGOTTEN = {number for number, (kind, _, reverse, _) in enumerate(CASES, 1) if kind in ("script", "slow") and reverse}
-"""keepalived forgets ``reverse`` of a script at a reload, until the script's next change (initialise_track_script_state)."""
+"""keepalived ignores a script's ``reverse`` after a reload, until its next result change (initialise_track_script_state)."""
 
 
-def test_priorities_on_the_wire_and_notifications_are_keepalived_s(sides: list[Side]) -> None:
+def test_advertised_priorities_and_notifications_match_keepalived(sides: list[Side]) -> None:
     compared = set(range(1, len(CASES) + 1))
 
     def compare(step: str) -> dict[int, int]:

@@ -1,12 +1,12 @@
-"""The judge of the language: keepalived says what a file means, and our model must have the same values.
+"""Differential test of the configuration language: Relevo's model must have the same values as keepalived's dump.
 
-| | |
+| Module | Purpose |
 |---|---|
-| ``generate``, ``mutate`` | files by seed |
-| ``keepalived``, ``dump.c`` | the installed keepalived reads them, shut in |
-| ``theirs``, ``ours`` | its dump and our model, as values under the same names |
-| ``known`` | the differences that are on purpose, each with its row of docs/reference/keepalived-differences.md |
-| ``judge`` | compares, and shrinks a file that differs to the lines that matter |
+| ``generate``, ``mutate`` | produce a file from a seed |
+| ``keepalived``, ``dump.c`` | parse files with the installed keepalived, in a sandbox |
+| ``keepalived_values``, ``relevo_values`` | convert keepalived's dump and Relevo's model to values with the same labels |
+| ``known_differences`` | intended differences, each with its row in docs/reference/keepalived-differences.md |
+| ``compare`` | compares the values, and shrinks a differing file to the relevant lines |
 
-``python -m tests.interop.config_differential --help`` runs other seeds than the tests, and files of your own.
+To run other seeds or your own files, see ``python -m tests.interop.config_differential --help``.
 """

@@ -22,7 +22,7 @@ def seeds(text: str) -> range:
 
 
 def moved_in(text: str) -> str:
-    """Give the host the interfaces and scripts of a file from elsewhere; return the file with the paths that they have here."""
+    """Create the interfaces and scripts that an external file needs; return its text with the sandbox's script paths."""
 
     def script(match: re.Match[str]) -> str:
         path = FOLDER / "scripts" / match[2].strip("/").replace("/", "_")
@@ -38,8 +38,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--generated", type=seeds, default=(), metavar="SEEDS")
     parser.add_argument("--mutated", type=seeds, default=(), metavar="SEEDS")
-    parser.add_argument("--faults", type=int, default=10, help="stop after so many kinds of difference (10)")
-    parser.add_argument("files", nargs="*", type=Path, metavar="FILE", help="what it includes is not read")
+    parser.add_argument("--faults", type=int, default=10, help="stop after this many kinds of difference (default: 10)")
+    parser.add_argument("files", nargs="*", type=Path, metavar="FILE", help="files to compare; included files are not read")
     options = parser.parse_args()
     texts = {str(path): path.read_bytes().decode("utf-8", "surrogateescape") for path in options.files}
 
@@ -49,7 +49,7 @@ def main() -> int:
         yield from ((name, moved_in(text)) for name, text in texts.items())
 
     if os.geteuid() != 0:
-        parser.error("only root can let keepalived look at scripts as other users")
+        parser.error("root is required, because keepalived checks scripts as other users")
     with tempfile.TemporaryDirectory() as folder:
         report = beside_keepalived(build_library(Path(folder)), lambda keepalived: judge_all(keepalived, files(), options.faults))
     sys.stdout.buffer.write(f"{report}\n".encode("utf-8", "surrogateescape"))

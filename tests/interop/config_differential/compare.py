@@ -1,4 +1,4 @@
-"""Compares what a file means to keepalived and to us, and shrinks a file that differs."""
+"""Compares how keepalived and Relevo interpret a file, and shrinks a file on which they differ."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from tests.interop.config_differential.keepalived import FILE, HOST, Keepalived
 from tests.interop.config_differential.known_differences import KNOWN
 
 _UNUSED: Final = ("vrrp_script", "track_file", "vrrp_track_process")
-"""What keepalived lists, and our model lacks if nothing tracks it. One that is missing shows in the list of who tracks it."""
+"""Trackers that Relevo's model omits when unused. A wrongly omitted one still shows in the lists of tracked objects."""
 
 
 class Difference(NamedTuple):
-    """A value that differs, or with the label ``declared`` a thing that only one side has."""
+    """A value that differs or, with the label ``declared``, an object that only one program has."""
 
     way: tuple[str, ...]
     label: str
@@ -32,15 +32,15 @@ class Difference(NamedTuple):
 
     @property
     def kind(self) -> str:
-        """What it is about, without names."""
+        """The category of the difference, without object names."""
         return f"{' '.join(self.way[::2])}: {self.label}"
 
     def __str__(self) -> str:
-        return f"{' '.join(self.way)}: {self.label}: keepalived has {self.theirs!r}, we have {self.ours!r}"
+        return f"{' '.join(self.way)}: {self.label}: keepalived has {self.theirs!r}, Relevo has {self.ours!r}"
 
 
 class Comparison(NamedTuple):
-    """Of one file: how many values were compared, and what both sides say of it. ``findings`` have the index of their line."""
+    """Result for one file: the number of values compared and both programs' messages. ``findings`` include the line index."""
 
     values: int
     differences: list[Difference]
@@ -49,7 +49,7 @@ class Comparison(NamedTuple):
 
 
 def compare(keepalived: Keepalived, lines: list[str]) -> Comparison | None:
-    """Compare a file as it is; ``None`` if keepalived does not run with it."""
+    """Compare a file without modifying it. Return ``None`` if keepalived would not run with it."""
     text = "".join(f"{line}\n" for line in lines)
     reading = keepalived.read(text)
     if not reading.runs:
@@ -73,14 +73,14 @@ def _differences(expected: theirs.Things, actual: theirs.Things) -> Iterator[Dif
     for way in expected | actual:
         if way in both:
             for label, value in actual[way].items():
-                if (expected[way].get(label) or None) != (value or None):  # the dump leaves out what is 0, off or empty
+                if (expected[way].get(label) or None) != (value or None):  # the dump omits values that are 0, off or empty
                     yield Difference(way, label, expected[way].get(label), value)
         elif way[0] not in _UNUSED and (len(way) <= 2 or way[:-2] in both):
             yield Difference(way, "declared", way in expected, way in actual)
 
 
 class Verdict(NamedTuple):
-    """What is left of a file without the lines that cause the known differences of ``rows``, and how that compares."""
+    """The lines that remain after removing the causes of the known differences in ``rows``, and their comparison."""
 
     lines: list[str]
     rows: list[str]
@@ -92,7 +92,7 @@ class Verdict(NamedTuple):
 
 
 def judge(keepalived: Keepalived, lines: list[str]) -> Verdict:
-    """Compare a file. While it differs, take out what causes one known difference after the other."""
+    """Compare a file. While it differs, remove the lines that cause known differences, one difference at a time."""
     rows: list[str] = []
     while (comparison := compare(keepalived, lines)) and comparison.differences:
         for known in KNOWN:
@@ -122,14 +122,14 @@ def _extent(lines: list[str], start: int) -> range:
 
 
 def shrink(keepalived: Keepalived, lines: list[str], kind: str) -> Verdict:
-    """Return a file with a difference of this kind from which no line or block can be taken."""
+    """Shrink a file until removing any further line or block would lose the difference of this kind."""
     smallest = judge(keepalived, lines)
     size = None
     while size != (size := len(smallest.lines)):
         start = 0
         while start < len(lines := smallest.lines):
             shorter = lines[:start] + lines[_extent(lines, start).stop :]
-            # A brace by itself stays: without it, files differ in the same value for another reason.
+            # Keep lone braces: without them, the same value would differ for an unrelated reason.
             verdict = None if re.match(r"\s*[{}]", lines[start]) else judge(keepalived, shorter)
             if verdict and any(difference.kind == kind for difference in verdict.differences):
                 smallest = verdict
@@ -140,7 +140,7 @@ def shrink(keepalived: Keepalived, lines: list[str], kind: str) -> Verdict:
 
 @dataclass
 class Report:
-    """Of many files. ``faults`` are the differences that are not known: the first file of each kind, shrunk."""
+    """Results for many files. ``faults`` holds the first file, shrunk, for each kind of unexpected difference."""
 
     outcomes: Counter[str] = field(default_factory=Counter)
     values: int = 0
@@ -154,13 +154,13 @@ class Report:
         for name, verdict in self.faults.values():
             assert verdict.comparison
             lines += ["", f"{name}:", *(f"    {line}" for line in verdict.lines), *map(str, verdict.differences)]
-            lines += [f"keepalived says: {message}" for message in verdict.comparison.messages]
-            lines += [f"we say: line {index + 1}: {message}" for index, message in verdict.comparison.findings]
+            lines += [f"keepalived: {message}" for message in verdict.comparison.messages]
+            lines += [f"Relevo: line {index + 1}: {message}" for index, message in verdict.comparison.findings]
         return "\n".join(lines)
 
 
 def judge_all(keepalived: Keepalived, files: Iterable[tuple[str, str]], most_faults: int) -> Report:
-    """Judge files, given by name and text, until ``most_faults`` kinds of difference are found."""
+    """Compare files, given as name and text, until ``most_faults`` kinds of unexpected difference are found."""
     report = Report()
     for name, text in files:
         verdict = judge(keepalived, text.removesuffix("\n").split("\n"))
@@ -176,5 +176,5 @@ def judge_all(keepalived: Keepalived, files: Iterable[tuple[str, str]], most_fau
 
 def _outcome(verdict: Verdict) -> str:
     if verdict.comparison is None:
-        return "not compared for what is known" if verdict.rows else "refused by keepalived"
-    return "differ" if verdict.differences else "equal but for what is known" if verdict.rows else "equal"
+        return "skipped for a known difference" if verdict.rows else "refused by keepalived"
+    return "differ" if verdict.differences else "equal except for known differences" if verdict.rows else "equal"

@@ -1,7 +1,8 @@
-/* Makes the installed keepalived say what it has understood of many files: LD_PRELOAD=dump.so keepalived -t -f FILE
+/*
+ * Makes the installed keepalived dump its parsed configuration for many files: LD_PRELOAD=dump.so keepalived -t -f FILE
  *
- * keepalived dumps its configuration only as a daemon, which runs scripts, needs IPVS, and takes a second and a half. `-t` reads
- * and completes the configuration in the same way, and the program exports the functions that dump it.
+ * keepalived dumps its configuration only as a daemon, which runs scripts, needs IPVS, and takes 1.5 s. `-t` parses and completes
+ * the configuration in the same way, and the executable exports the dump functions.
  */
 #define _GNU_SOURCE
 #include <signal.h>
@@ -10,20 +11,22 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define LIMIT_S 5 /* some files are read for ever */
+#define LIMIT_S 5 /* some files make the parser loop forever */
 
-extern unsigned long debug; /* keepalived's options, a bit for each */
+extern unsigned long debug; /* keepalived's options, one bit each */
 extern void *check_data, *vrrp_data;
 void dump_data_check(FILE *);
 void dump_data_vrrp(FILE *);
 
-/* For each byte of the input a child goes on into main(). Loading the program's libraries is most of a run, and is done once. */
+/* Forks a child that continues into main() for each input byte. Library loading dominates a run, and so happens only once. */
 __attribute__((constructor)) static void serve(void)
 {
 	char request;
 	int status;
 
-	/* Under -t, keepalived looks for a program as the script's user, then thinks that its parent is gone, and ends itself. */
+	/*
+	 * With -t, keepalived looks up a script as the script's user, then concludes that its parent has died and kills itself.
+	 */
 	signal(SIGTERM, SIG_IGN);
 	while (read(STDIN_FILENO, &request, 1) == 1) {
 		pid_t child = fork();
@@ -38,8 +41,10 @@ __attribute__((constructor)) static void serve(void)
 	_exit(0);
 }
 
-/* keepalived rewinds the file for each of its three processes, which -t plays one after the other. VRRP must not find the data of
- * the checkers, as it does not in a daemon: it would put each track_file into two lists, and break both. */
+/*
+ * keepalived rewinds the file for each of its three processes, which -t runs in sequence. As in a daemon, VRRP must not see the
+ * checkers' data: it would link each track_file into two lists and corrupt both.
+ */
 static void *checkers;
 
 void rewind(FILE *file)
@@ -52,7 +57,7 @@ void rewind(FILE *file)
 	clearerr(file);
 }
 
-/* A daemon takes the number at the start of `retry 3x`; -t refuses it. So -t is off while a line of the file is being read. */
+/* A daemon accepts the leading number of `retry 3x`, but -t rejects it, so -t is switched off while a line is parsed. */
 char *fgets(char *line, int size, FILE *file)
 {
 	static unsigned long options;
@@ -63,7 +68,7 @@ char *fgets(char *line, int size, FILE *file)
 	return line;
 }
 
-/* What it says meanwhile would go to the syslog of the machine. */
+/* While -t is off, messages would go to the host's syslog. Print them to stderr instead. */
 void __vsyslog_chk(int priority, int flag, const char *format, va_list arguments)
 {
 	vfprintf(stderr, format, arguments);

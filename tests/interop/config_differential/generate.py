@@ -1,7 +1,8 @@
-"""Files such as people write, by seed: random parts, each keyword in usual and odd forms.
+"""Generates realistic configuration files from a seed: random blocks, with common and unusual forms of each keyword.
 
-A form is a line. ``(a|b~c|d)`` in it is one of the usual a and b, or rarely one of the odd c and d; ``<NAME>`` is the form of
-that name in ``WORDS``. A block has a line for each of its forms with the chance, in per cent, that stands before the form.
+A form is a template for one line. ``(a|b~c|d)`` expands to one of the common values a and b or, rarely, to one of the unusual
+values c and d. ``<NAME>`` expands to that entry of ``WORDS``. In a block, the number before each form is the probability, in per
+cent, that the line is included.
 """
 
 from __future__ import annotations
@@ -210,11 +211,11 @@ CHECKS: Final = {
 }
 
 Part = list[str]
-"""The lines of a keyword: one, or those of its block."""
+"""The lines of one keyword: a single line, or a whole block."""
 
 
 def generate(seed: int) -> str:
-    """Return the file of a seed."""
+    """Return the configuration text for a seed."""
     return "".join(f"{line}\n" for part in _Writer(seed).file() for line in part)
 
 
@@ -223,7 +224,7 @@ class _Writer:
         self._random = random.Random(seed)
         self._oddness = self._random.choice((0, 0, 3, 15))
         self._version = 4
-        """Of the addresses in the block that is being written."""
+        """IP version of the addresses in the current block."""
         self._trackers: dict[str, list[str]] = {}
 
     def file(self) -> Iterator[Part]:
@@ -277,7 +278,7 @@ class _Writer:
             yield self._block(f"virtual_server_group G{number}", [self._line(member) for _ in self._some(1, 3)])
         granularity = "(255.255.255.0|255.255.255.255)" if self._version == 4 else "(64|128)"
         parts = self._parts(f"8 persistence_granularity {granularity}\n{SERVICE}")
-        if self._chance(20):  # keepalived wants these in this order
+        if self._chance(20):  # keepalived requires this order
             forms = "100 sorry_server <IP>( 80| <PORT>|)\n20 sorry_server_inhibit\n20 sorry_server_lvs_method <METHOD>"
             parts.append([line for part in self._parts(forms) for line in part])
         servers = [self._server() for _ in self._some(1 if self._chance(97) else 0, 3)]
@@ -293,7 +294,7 @@ class _Writer:
         return self._block("real_server <IP>( 80| 80| 80| <PORT>~)", parts)
 
     def _block(self, head: str, parts: list[Part]) -> Part:
-        """Return a block with its parts in any order, and in one of the ways in which people lay it out."""
+        """Return a block with its statements in random order, in one of several common layouts."""
         self._random.shuffle(parts)
         (head,) = self._line(head)
         opening = self._random.choices(([f"{head} {{"], [head, "{"], [f"{head}{{"]), (90, 5, 5))[0]

@@ -1,4 +1,4 @@
-"""The installed keepalived as a reader of files, on a host where nothing that a file names reaches anything outside."""
+"""Parses files with the installed keepalived, in a sandbox that keeps their contents from affecting the host."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ Result = TypeVar("Result")
 HOST: Final = "lb1"
 INTERFACES: Final = ("eth0", "eth1", "eth2")
 FOLDER: Final = Path("/run/judge")
-"""The only place that can be written. It has the file, and the scripts that it names."""
+"""The only writable directory. It holds the configuration file and its scripts."""
 FILE: Final = FOLDER / "keepalived.conf"
 MEMORY: Final = 1 << 30
-"""For a file whose definitions multiply."""
+"""Memory limit, for files whose macros expand without bound."""
 USERS: Final = {"root": 0, "daemon": 1, "keepalived_script": 990, "nobody": 65534}
-"""Each has a group of its name and number."""
+"""Each user has a group with the same name and ID."""
 
 _ETC: Final = {
     "hosts": f"127.0.0.1 localhost\n127.0.1.1 {HOST}\n",
@@ -42,11 +42,11 @@ _STOPS: Final = re.compile(
     "|No VIP specified; at least one is required"
     "|Unicast instances must have|Non link-local address required"
 )
-"""After these messages the daemon ends (vrrp_complete_init), though -t has the status of any other mistake."""
+"""Messages after which the daemon exits (vrrp_complete_init), although -t returns the same status as for other errors."""
 
 
 class Reading(NamedTuple):
-    """What keepalived makes of a file. A negative ``status`` is the signal that ended it."""
+    """The result of parsing a file with keepalived. A negative ``status`` is the signal that killed it."""
 
     status: int
     messages: list[str]
@@ -54,12 +54,12 @@ class Reading(NamedTuple):
 
     @property
     def runs(self) -> bool:
-        """Whether a daemon would run with this file. If not, the file has no meaning to compare."""
+        """Whether a daemon would run with this file. If not, there is nothing to compare."""
         return self.status in (0, 5, 6) and bool(self.dump) and not any(map(_STOPS.search, self.messages))
 
 
 class Keepalived:
-    """One process that reads one file after the other (``dump.c``)."""
+    """One keepalived process that parses files in sequence (``dump.c``)."""
 
     def __init__(self, library: Path) -> None:
         self._process = subprocess.Popen(
@@ -79,7 +79,7 @@ class Keepalived:
         os.write(requests.fileno(), b"\n")
         output = bytearray()
         while (line := answers.readline()) != _END:
-            assert line, f"keepalived has ended: {output.decode(errors='replace')}"
+            assert line, f"keepalived has exited: {output.decode(errors='replace')}"
             output += line
         messages, mark, dump = output.decode("utf-8", "surrogateescape").partition("------< Global definitions")
         return Reading(int(answers.readline()), list(dict.fromkeys(messages.strip().splitlines())), mark + dump)
@@ -98,10 +98,10 @@ def build_library(folder: Path) -> Path:
 
 
 def beside_keepalived(library: Path, work: Callable[[Keepalived], Result]) -> Result:
-    """Return the result of ``work``, which is done in a child process on a host of its own."""
+    """Run ``work`` in a sandboxed child process and return its result."""
 
     def shut_in() -> Result:
-        contents = library.read_bytes()  # it may lie below /run
+        contents = library.read_bytes()  # read it first: it may be under /run
         _make_host()
         (FOLDER / library.name).write_bytes(contents)
         keepalived = Keepalived(FOLDER / library.name)
@@ -114,7 +114,7 @@ def beside_keepalived(library: Path, work: Callable[[Keepalived], Result]) -> Re
 
 
 def add_interface(name: str) -> None:
-    """Give the host an interface whose cable leads nowhere, unless it has one of that name."""
+    """Add an isolated veth interface to the sandbox, unless one with that name exists."""
     present = [known for _, known in socket.if_nameindex()]
     if name not in present:
         number = len(present)
@@ -126,21 +126,21 @@ def add_interface(name: str) -> None:
 
 
 def add_script(path: Path) -> None:
-    """Give the host a script: keepalived drops those that it does not find. Nothing runs it."""
+    """Add a script to the sandbox, because keepalived ignores missing scripts. It is never run."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text("#!/bin/sh\n")
     path.chmod(0o755)
 
 
 def _make_host() -> None:
-    """Leave the network, name, users and mounts of the machine. Its files stay readable; /run, with its sockets, is new."""
+    """Isolate the network, hostname, user database and mounts. Host files stay readable; a new /run hides the host's sockets."""
     libc.unshare(libc.CLONE_NEWNET | libc.CLONE_NEWNS | _CLONE_NEWUTS)
     socket.sethostname(HOST)
     libc.make_mounts_private()
     _make_mounts_read_only()
     libc.mount("none", "/run", "tmpfs")
     os.umask(0o022)
-    os.chmod("/run", 0o755)  # with enable_script_security, nobody else may write above a script
+    os.chmod("/run", 0o755)  # enable_script_security rejects scripts below directories that other users can write
     for name in ("check", "notify"):
         add_script(FOLDER / name)
     for name, text in _ETC.items():
@@ -151,7 +151,7 @@ def _make_host() -> None:
 
 
 def _make_mounts_read_only() -> None:
-    """mount_setattr(2), which has one number on all machines."""
+    """Call mount_setattr(2), which has the same system call number on all architectures."""
     number, current_folder, recursive, read_only = 442, -100, 0x8000, 1
     attributes = struct.pack("4Q", read_only, 0, 0, 0)
     call = ctypes.CDLL(None, use_errno=True).syscall

@@ -1,4 +1,4 @@
-"""keepalived's dump as values: for each thing that the file declares, the labels of the dump with what stands behind them."""
+"""Parses keepalived's dump into labelled values for each object that the file declares."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from tests.interop.config_differential.keepalived import HOST
 
 Values = dict[str, Any]
 Things = dict[tuple[str, ...], Values]
-"""By the way to each: ``("virtual_server", "[192.0.2.1]:tcp:80", "real_server", "[10.0.0.1]:tcp:80")``."""
+"""Keyed by object path: ``("virtual_server", "[192.0.2.1]:tcp:80", "real_server", "[10.0.0.1]:tcp:80")``."""
 
 FLAGS: Final = {"flag-1": 1, "flag-2": 2, "flag-3": 3, "sh-fallback": 1, "mh-fallback": 1, "sh-port": 2, "mh-port": 2}
-"""A scheduler has three flags, with several names."""
+"""A scheduler has three flags, each with several names."""
 
 _HEADS: Final = re.compile(
     r"^(?=------<| (?:VRRP (?:Instance|Sync Group|Script|Track process)|Track file|Name|Virtual Server Group|VS \w+) = "
@@ -33,14 +33,14 @@ _PER_SECOND: Final = {"milli-sec": 1e3, "us": 1e6}
 _TEXTS: Final = re.compile(
     r"Password|Router ID|.*HELO name|helo|Name|(?i:virtual ?host)|digest|Process|Parameters|Checked url|File|.* from"
 )
-"""Labels of what is text, however it looks."""
+"""Labels whose values are always text, even if they look like a number or a boolean."""
 _TRUTH: Final = dict.fromkeys(("yes", "YES", "true", "ON", "enabled"), True) | dict.fromkeys(
     ("no", "NO", "false", "OFF", "disabled"), False
 )
 
 
 def things(dump: str) -> Things:
-    """Return what a dump has."""
+    """Return the objects of a dump."""
     reader = _Reader()
     for record in _HEADS.split(dump):
         reader.take(record)
@@ -55,12 +55,12 @@ def _value(label: str, text: str) -> object:
         return float(number[1]) / _PER_SECOND.get(number[2], 1)
     if command := re.fullmatch(r"'(.*)'(?:, uid:gid (\d+:\d+))?", text):
         program, *arguments = command[1].split("' '")
-        return (os.path.basename(program), *arguments), command[2]  # keepalived has looked for the program, and followed links
+        return (os.path.basename(program), *arguments), command[2]  # keepalived has resolved the path and its symlinks
     return _TRUTH.get(text, text)
 
 
 def _values(record: str) -> Values:
-    """Return the lines of a record by their labels. A line without a value is true; a list has the lines below its title."""
+    """Return the values of a record by label. A line without a value is true, and a list holds the lines below its title."""
     values: Values = {}
     entries: list[str] = []
     depth = None
@@ -79,7 +79,7 @@ def _values(record: str) -> Values:
 
 
 class _Reader:
-    """Records come in order: a real server belongs to the virtual server before it."""
+    """Reads the records in order: a real server belongs to the preceding virtual server."""
 
     def __init__(self) -> None:
         self.things: Things = {}
@@ -114,7 +114,7 @@ class _Reader:
             self._take_check(head, record)
 
     def join_trackers(self) -> None:
-        """Give each instance what its group tracks too, with the weights that count: those that the trackers have for it."""
+        """Add each sync group's trackers to its instances, with the effective weights that the tracker records list."""
         for (kind, *name), values in self.things.items():
             if kind == "vrrp_instance":
                 group = self.things.get(("vrrp_sync_group", values.get("Sync group")), {})
@@ -125,7 +125,7 @@ class _Reader:
                 for _, title in _TRACKERS.values():
                     sources = {re.split("[,:]? weight ", line)[0] for line in values.get(title, []) + group.get(title, [])}
                     values[title] = sorted(f"{source} weight {self._weights.get((title, source, *name))}" for source in sources)
-                if values["Priority"] == PRIORITY_OWNER:  # weights do not change it, and only those of processes are listed
+                if values["Priority"] == PRIORITY_OWNER:  # weights do not apply to the owner, and only process trackers list them
                     values["Tracked processes"] = [line for line in values["Tracked processes"] if " weight 0" in line]
 
     def _take_tracker(self, label: str, name: str, record: str) -> None:
@@ -158,12 +158,13 @@ class _Reader:
             values |= {
                 f"sorry {label}": value for label, value in _values(f"server {sorry.removeprefix('(duplicates rs) ')}").items()
             }
-        values["One packet scheduling"] = bool(values["One packet scheduling"])  # for a mark it has a remark, and works
+        # For a fwmark service the dump adds a remark, but the option works.
+        values["One packet scheduling"] = bool(values["One packet scheduling"])
         if values.get("persistence granularity") == 128:
             del values["persistence granularity"]
         values["flags"] = {FLAGS[label] for label in FLAGS if values.get(label)}
         self._service, self._host = ("virtual_server", identity), values.get("VirtualHost", "")
-        self.things.setdefault(self._service, values)  # declared twice: IPVS keeps the first, and gives it the servers of both
+        self.things.setdefault(self._service, values)  # duplicates: IPVS keeps the first and gives it the servers of both
 
     def _take_server(self, name: str, record: str) -> None:
         address, port = re.findall(r"(\S+), RPORT = (\d+)", name)[0]
@@ -175,7 +176,7 @@ class _Reader:
     def _take_check(self, head: str, record: str) -> None:
         service, _, endpoint = head.rpartition(" -> ")
         if (server := self._servers.get((service, endpoint))) is None:
-            return  # keepalived has freed a server that it left out, and kept its check
+            return  # keepalived freed an ignored server but kept its check
         check, *urls = re.split(r"^(?=   Checked url = )", record, flags=re.M)
         self._checks[server] += 1
         way = (*server, "check", str(self._checks[server]))
@@ -198,7 +199,7 @@ def _global_defs(record: str) -> Values:
     values = _values(record)
     for label, unsaid in (("Router ID", HOST), ("Smtp HELO name", HOST), ("Email notification from", f"root@{HOST}")):
         if values.get(label) == unsaid:
-            del values[label]  # our model has no facts of the machine
+            del values[label]  # Relevo's model does not contain host-specific defaults
     values["LVS timeouts"] = [float(seconds) for seconds in re.findall(r"LVS TCP (?:FIN )?timeout = (\d+)", record)]
     for kind, path in re.findall(r" (\w+) notify fifo = (.*), uid", record):
         values[f"{kind} notify fifo"] = path
@@ -210,7 +211,7 @@ def _instance(record: str) -> Values:
     for label, entry in _ENTRIES.items():
         if isinstance(lines := values.get(label), list):
             values[label] = sorted(set(map(entry, lines)))
-    values["Accept"] |= values["Priority"] == PRIORITY_OWNER  # whatever the dump says: vrrp_handle_accept_mode
+    values["Accept"] |= values["Priority"] == PRIORITY_OWNER  # regardless of the dump; see vrrp_handle_accept_mode
     if vmac := re.search(r"Use VMAC, i/f name (.*), is_up", record):
         values["VMAC"] = vmac[1]
     values["Interface"] = values.get("Configured interface") or str(values["Interface"]).rpartition(" on ")[2].split(",")[0]
@@ -229,7 +230,7 @@ def _members(record: str) -> Iterator[str]:
 
 
 def _options(line: str) -> defaultdict[str, str]:
-    """Return for each word of a line the word behind it."""
+    """Map each word of a line to the word that follows it."""
     words = line.split()
     return defaultdict(str, zip(words, [*words[1:], ""], strict=True))
 
@@ -263,7 +264,7 @@ _TRACKERS: Final = {
     "Track file": ("track_file", "Tracked files"),
     "Name": ("", "Tracked interfaces"),
 }
-"""By the label that begins its record: the keyword that declares a tracker, and the title of its list in an instance."""
+"""For each record label: the keyword that declares the tracker, and the title of its list in an instance."""
 _ENTRIES: Final = {
     **dict.fromkeys(("Virtual IP", "Virtual IP Excluded", "Addresses"), _address),
     **dict.fromkeys(("Virtual Routes", "Routes"), _route),

@@ -1,4 +1,4 @@
-"""Files after a slip of the hand, by seed: a generated file with one or two lines changed."""
+"""Generates files with typical editing mistakes from a seed, by changing one or two lines of a generated file."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _join(lines: list[str], at: int, chance: random.Random) -> None:
 
 
 def _set_again(lines: list[str], at: int, chance: random.Random) -> None:
-    """Add the keyword with the value that it has elsewhere."""
+    """Repeat the keyword with a value that it has elsewhere in the file."""
     keyword = lines[at].split()[:1]
     lines.insert(at, chance.choice([line for line in lines if line.split()[:1] == keyword]))
 
@@ -45,7 +45,7 @@ SLIPS: Final[tuple[Slip, ...]] = (_lose, _repeat, _move, _join, _set_again, _mis
 
 
 def mutate(seed: int) -> str:
-    """Return the file of a seed."""
+    """Return the configuration text for a seed."""
     chance = random.Random(f"slips {seed}")
     lines = generate(chance.getrandbits(48)).splitlines()
     for slip in chance.choices(SLIPS, k=chance.randint(1, 2)):

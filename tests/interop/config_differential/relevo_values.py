@@ -1,4 +1,4 @@
-"""Our model under the labels of keepalived's dump. What is listed here is compared; ``None`` stands for a line that it lacks."""
+"""Relevo's model under the labels of keepalived's dump. Only these labels are compared; ``None`` means that a line is absent."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _CHECKSUMS: Final = {"nocsum": "no checksum", "csum": "checksum", "remcsum": "re
 
 
 def things(model: Configuration) -> Things:
-    """Return what a model has."""
+    """Return the objects of a model."""
     defs, static = model.global_defs, model.static
     things: Things = {("global_defs",): _global_defs(defs)}
     if static:
@@ -65,7 +65,7 @@ def things(model: Configuration) -> Things:
 
 
 def _command(script: Script | None, defs: GlobalDefs) -> tuple[tuple[str, ...], str] | None:
-    """Return what a script gets: its arguments, its user and its group."""
+    """Return the arguments of a script, and its user and group IDs."""
     if script is None:
         return None
     user, group = (script.user, script.group) if script.user else (defs.script_user or DEFAULT_USER, defs.script_group)

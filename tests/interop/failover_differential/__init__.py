@@ -1,10 +1,10 @@
-"""The simulator's clusters and events with real daemons: who had the address when, what a client got, which scripts ran.
+"""Runs the simulator's clusters and events with real daemons, and compares VIP ownership, client replies and notify scripts.
 
-    switch     the LAN, with the troubles of its cables
-    machines   runs a series of events with Relevo or keepalived in network namespaces
-    judge      holds a run against the simulator
-    known      where keepalived differs on purpose: each has a row in docs/reference/keepalived-differences.md
-    trials     runs many at once, repeats what the machine has spoilt, and shrinks what differs
+    switch              the LAN, with link fault injection
+    real_cluster        runs a scenario with Relevo or keepalived in network namespaces
+    compare             compares a run with the simulator
+    known_differences   intended differences from keepalived, each with a row in docs/reference/keepalived-differences.md
+    run_seeds           runs scenarios in parallel, repeats runs disturbed by host load, and shrinks those that differ
 
-``python -m tests.interop.failover_differential 0-99`` judges a hundred seeds with both programs, as root.
+``python -m tests.interop.failover_differential 0-99`` tests 100 seeds with both programs. It requires root.
 """

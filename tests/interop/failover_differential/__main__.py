@@ -17,12 +17,12 @@ from tests.interop.failover_differential.run_seeds import Trial, shrunk, trial_o
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("seeds", type=seeds, metavar="SEEDS")
-    parser.add_argument("--at-once", type=int, default=8, help="clusters that run at the same time (8)")
-    parser.add_argument("--whole", action="store_true", help="do not shrink what differs: that takes minutes")
+    parser.add_argument("--at-once", type=int, default=8, help="number of clusters to run in parallel (default: 8)")
+    parser.add_argument("--whole", action="store_true", help="do not shrink differing scenarios, which takes minutes")
     options = parser.parse_args()
     keepalived = shutil.which("keepalived", path=PATH)
     if os.geteuid() != 0 or keepalived is None:
-        parser.error("it needs root, and keepalived")
+        parser.error("root and keepalived are required")
     trials = []
     for trial in tried((trial_of(seed, program) for seed in options.seeds for program in ("", keepalived)), options.at_once):
         trials.append(trial)
@@ -39,14 +39,15 @@ def _summary(trials: list[Trial]) -> Iterator[str]:
         yield (
             f"{program or 'Relevo'}: {sum(len(trial.events) for trial in own)} events; {len(agreed)} seeds agree "
             f"({sum(len(trial.verdicts) > 1 for trial in agreed)} in the second run), {differing} differ, "
-            f"{len(own) - len(agreed) - differing} have no verdict; no answer though a node in reach had the address: "
+            f"{len(own) - len(agreed) - differing} are inconclusive; time without replies while a reachable node held the VIP: "
             f"{sum(trial.verdicts[-1].needless_s for trial in agreed):.0f} s"
         )
     if gaps := [gap for trial in trials if trial.agrees for gap in trial.verdicts[-1].gaps]:
         errors, worst = [_error(gap) for gap in gaps], max(gaps, key=_error)
         yield (
-            f"{len(gaps)} gaps: the simulated ones are off by {statistics.median(errors):.1%} in the median, "
-            f"{sum(error > 0.05 for error in errors)} by more than 5 %; the worst is {worst[0]:.3f} s for {worst[1]:.3f} s"
+            f"{len(gaps)} failover gaps: median simulation error {statistics.median(errors):.1%}, "
+            f"{sum(error > 0.05 for error in errors)} above 5 %; "
+            f"worst case {worst[0]:.3f} s simulated and {worst[1]:.3f} s measured"
         )
 
 

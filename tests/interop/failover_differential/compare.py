@@ -1,8 +1,8 @@
-"""Compares what real daemons did with what the simulator does.
+"""Compares the behaviour of real daemons with the simulator.
 
-Two real runs of one series are not alike: a takeover depends on when the last advert left, and that on how long a daemon took to
-start. So each run is held against a simulation of its own, whose events have the times that were measured. Those are known to
-some milliseconds, which may decide a race: a run agrees if any simulation within that uncertainty does.
+Two real runs of one scenario differ: a takeover depends on when the last advert was sent, which depends on how long a daemon took
+to start. Each run is therefore compared with its own simulation, which uses the measured event times. Those are only accurate to
+a few milliseconds, which can decide a race, so a run passes if any simulation within that uncertainty matches it.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from tests.interop.failover_differential import known_differences
 from tests.interop.failover_differential.real_cluster import PING_S, SLACK_S, Edge, Record
 
 UNCERTAIN_S = 0.03
-"""Between an event and what the rig sees of it."""
+"""Maximum delay between an event and its observation by the test."""
 JITTERS_S = (0.002, UNCERTAIN_S)
-"""Until a daemon has read a packet, on a quiet and on a busy machine: that decides between backups of equal priority."""
+"""Delay until a daemon reads a packet, on an idle and on a busy host. It decides between backups of equal priority."""
 SIMULATIONS = 120
-"""Enough to meet every outcome of a tie among three. Only a run that differs needs them all."""
+"""Enough to cover every outcome of a three-way tie. Only a run that differs needs them all."""
 
 Span = tuple[float, float]
 
@@ -40,14 +40,14 @@ class Difference:
 class Verdict:
     differences: list[Difference]
     gaps: list[tuple[float, float]] = field(default_factory=list)
-    """Seconds without a master that a client reaches: simulated, and measured."""
+    """Simulated and measured durations, in seconds, for which the client could reach no master."""
     needless_s: float = 0.0
-    """For so long the client got no answer though it could have reached a node with the address."""
+    """Seconds for which the client got no reply although a reachable node held the VIP."""
     timeline: str = ""
 
 
 def judge(cluster: Cluster, real: Record, is_keepalived: bool) -> Verdict:
-    """Return the verdict of the simulation that is most like a real run."""
+    """Return the comparison with the simulation that best matches a real run."""
     cluster, verdicts = known_differences.undone(cluster) if is_keepalived else cluster, []
     for number in range(SIMULATIONS):
         verdicts.append(_Simulation(cluster, real, number, is_keepalived).compare())
@@ -57,7 +57,7 @@ def judge(cluster: Cluster, real: Record, is_keepalived: bool) -> Verdict:
 
 
 class _Simulation:
-    """The simulator's record. Number 0 takes the measured times as they are, and its gaps alone are predictions."""
+    """One simulated run. Run 0 uses the measured times unchanged, so only its gaps are predictions."""
 
     def __init__(self, cluster: Cluster, real: Record, number: int, is_keepalived: bool) -> None:
         self._number, self._is_keepalived = number, is_keepalived
@@ -68,7 +68,7 @@ class _Simulation:
         simulation, draw = self._stage.simulation, Random(number)
         for name, host in self._stage.hosts.items():
             host.listener = partial(self._listen, name)
-        before: dict[str, float] = {}  # the events of a node keep their order; lost adverts are not among them
+        before: dict[str, float] = {}  # a node's events keep their order, except for lost adverts
         for edge in real.edges:
             at = draw.uniform(edge.earliest - UNCERTAIN_S, edge.latest + UNCERTAIN_S) if number else edge.earliest
             if edge.event.trouble is not Trouble.CUT_OUT:
@@ -106,7 +106,7 @@ class _Simulation:
         stage, address, now = self._stage, router.address, self._stage.simulation.now
         holders = [node for node, host in stage.hosts.items() if any(a.set.address == address for a in host.kernel.addresses)]
         reached = [node for node in holders if stage.hosts[node].has(address) and stage.has_clients(node, router)]
-        # Which of two holders a client asks, or when it asks anew by itself, the simulator does not say.
+        # The simulator does not model which of two VIP holders a client uses, or when the client repeats ARP by itself.
         is_served = reached == holders == [stage.simulation.segment(router.segment).owners.get(address)]
         facts = [(self._record.holds[node, address], node in holders) for node in stage.hosts]
         for changes, is_true in (*facts, (self._reached[address], bool(reached)), (self._served[address], is_served)):
@@ -124,13 +124,15 @@ class _Simulation:
     def _compare_addresses(self) -> Iterator[Difference]:
         for (node, address), simulated in self._record.holds.items():
             measured = self._real.holds[node, address]
-            self._lines += ((at, f"        real: {node} {('gets', 'loses')[n % 2]} {address}") for n, at in enumerate(measured))
+            self._lines += (
+                (at, f"        real: {node} {('acquires', 'releases')[n % 2]} {address}") for n, at in enumerate(measured)
+            )
             for begins, ends in _spans(sorted((*simulated, *measured)), self._real.ends_at):
                 has = sum(at <= begins for at in measured) % 2
                 if ends - begins > SLACK_S and (
                     has or not (self._is_keepalived and known_differences.leaves(node, begins, ends, self._real))
                 ):
-                    yield Difference(begins, f"{node} {('lacks', 'has')[has]} {address} for {ends - begins:.2f} s")
+                    yield Difference(begins, f"{node} {('does not hold', 'holds')[has]} {address} for {ends - begins:.2f} s")
 
     def _compare_scripts(self) -> Iterator[Difference]:
         for node, name in sorted({*self._record.scripts, *self._real.scripts}):
@@ -151,18 +153,18 @@ class _Simulation:
             begins, ends = silence = last + PING_S / 2, at - PING_S / 2
             if ends - begins <= SLACK_S:
                 continue
-            self._lines.append((begins, f"        real: no answer from {address} for {ends - begins:.2f} s"))
+            self._lines.append((begins, f"        real: no reply from {address} for {ends - begins:.2f} s"))
             verdict.needless_s += _overlap_s(silence, reached, ends_at)
             if self._is_keepalived:
                 continue
             if (lacking_s := _overlap_s(silence, served, ends_at)) > SLACK_S:
-                verdict.differences.append(Difference(begins, f"{address} does not answer for {lacking_s:.2f} s"))
+                verdict.differences.append(Difference(begins, f"{address} does not reply for {lacking_s:.2f} s"))
             if not self._number:
                 verdict.gaps += [(gap[1] - gap[0], ends - begins) for gap in gaps if abs(gap[0] - begins) < SLACK_S]
 
 
 def _is_between(gap: Span, served: list[float]) -> bool:
-    """Whether the client is served up to a gap, and as soon as the next master has announced the address."""
+    """Whether the client is served until the gap starts, and again as soon as the new master has announced the VIP."""
     return gap[0] in served and any(0 <= at - gap[1] < PING_S for at in served)
 
 

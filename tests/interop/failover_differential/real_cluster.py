@@ -1,4 +1,4 @@
-"""Runs a generated cluster with real daemons, each in a network namespace, and a client that pings every virtual address."""
+"""Runs a generated cluster with real daemons, each in a network namespace, and a client that pings every VIP."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ from tests.interop.failover_differential.switch import VRRP, Port, Switch
 
 PING_S = 0.01
 SLACK_S = 0.1
-"""By so much the times of a real run may differ: a fifth of the shortest advert interval."""
+"""Tolerance for the times of a real run: one fifth of the shortest advert interval."""
 LOST_S = 0.03
-"""A link that loses an advert sends nothing for so long: the simulator can be told of that, and not of single packets."""
+"""A link that loses an advert drops all output for this long, because the simulator cannot drop a given single packet."""
 PATIENCE_S = 60.0
 CLIENT, STRANGER = "client", bytes.fromhex("020000000099")
 TIED = ("setpriv", "--pdeathsig", "TERM")
-"""So that no daemon outlives the rig."""
+"""Command prefix that terminates a daemon when the test process dies."""
 ADDRESS_GROUPS = 0x10 | 0x100
 """RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR."""
 SYSCTLS = {"ipv4/conf/all/rp_filter": 0, "ipv4/conf/default/rp_filter": 0, "ipv6/conf/default/accept_dad": 0}
@@ -49,7 +49,7 @@ SYSCTLS = {"ipv4/conf/all/rp_filter": 0, "ipv4/conf/default/rp_filter": 0, "ipv6
 
 @dataclass(frozen=True)
 class Edge:
-    """The beginning or end of an event, as it happened: some time from ``earliest`` to ``latest``."""
+    """The start or end of an event, which occurred between ``earliest`` and ``latest``."""
 
     event: Event
     begins: bool
@@ -59,27 +59,27 @@ class Edge:
 
 @dataclass
 class Record:
-    """What came of a series. ``late_s`` is the longest time for which this machine kept the rig waiting."""
+    """The observations of one run. ``late_s`` is the longest scheduling delay of the test process."""
 
     edges: list[Edge] = field(default_factory=list)
     holds: dict[tuple[str, str], list[float]] = field(default_factory=partial(defaultdict, list))
-    """By node and address: when it got it, lost it, got it again …"""
+    """By node and VIP: the times at which the node alternately acquired and released it."""
     scripts: dict[tuple[str, str], list[tuple[float, str]]] = field(default_factory=partial(defaultdict, list))
-    """By node and instance or group: when its script ran, and for which state."""
+    """By node and instance or group: the time and state of each notify script run."""
     answers: dict[str, list[float]] = field(default_factory=partial(defaultdict, list))
-    """By address: when the client got one."""
+    """By VIP: the times at which the client received a reply."""
     ends_at: float = 0.0
     late_s: float = 0.0
 
 
 def run(seed: int, events: Sequence[Event], keepalived: str = "") -> Record:
-    """Run the cluster of a seed with Relevo, or with that ``keepalived``. This process is its switch meanwhile."""
+    """Run the cluster of a seed with Relevo, or with the given ``keepalived``. This process acts as the switch."""
 
     async def through() -> Record:
         with contextlib.ExitStack() as stack:
             return await _Machines(seed, keepalived, stack).through(events)
 
-    with contextlib.suppress(PermissionError):  # as the directors do
+    with contextlib.suppress(PermissionError):  # real-time priority, like the daemons
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(1))
     return asyncio.run(through())
 
@@ -88,7 +88,7 @@ class _Machines:
     def __init__(self, seed: int, keepalived: str, stack: contextlib.ExitStack) -> None:
         self._keepalived, self._stack = keepalived, stack
         self._loop, self._draw, self._record = asyncio.get_running_loop(), Random(seed), Record()
-        self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-history-")))
+        self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relevo-cluster-")))
         self._cluster, self._files = random_cluster(seed), random_files(seed, str(self._folder))
         self._namespaces = stack.enter_context(contextlib.closing(NetworkNamespaces()))
         segments = {router.segment for router in self._cluster.routers}
@@ -96,7 +96,7 @@ class _Machines:
         self._ports: dict[str, dict[str, Port]] = {}
         self._tables: dict[str, AddressTable] = {}
         self._daemons: dict[str, subprocess.Popen[bytes]] = {}
-        self._told_at: dict[str, float] = {}  # when a script of each node ran last
+        self._told_at: dict[str, float] = {}  # time of each node's last notify script
         self._begun = time.monotonic()
         stack.callback(lambda: [self._kill(node) for node in list(self._daemons)])
 
@@ -124,7 +124,7 @@ class _Machines:
         self._record.ends_at = self.now
         return self._record
 
-    # -- machines ----------------------------------------------------------------------------------------------
+    # -- hosts -------------------------------------------------------------------------------------------------
 
     async def _build(self, node: str, links: dict[str, tuple[str, Sequence[tuple[str, int]]]]) -> None:
         self._namespaces.make(node)
@@ -222,13 +222,13 @@ class _Machines:
         return str(path)
 
     async def _start(self, node: str) -> float:
-        """Start a daemon, and wait for its first script. Return when it opened its socket: instances begin between the two."""
+        """Start a daemon and wait for its first script; return when it opened its socket. Instances start between the two."""
         if node in self._daemons:
             await self._until(node, lambda: self._daemons[node].poll() is not None)
-            await asyncio.sleep(0.1)  # for the scripts of its stop
+            await asyncio.sleep(0.1)  # let its stop scripts finish
         own, spawned_at = f"{self._folder}/{node}", self.now
         argv = [sys.executable, "-m", "relevo", "run", "--run-dir", f"{own}.run", "--state-dir", f"{own}.state"]
-        if self._keepalived:  # one that was killed leaves its PID files, and does not start while they exist
+        if self._keepalived:  # a killed keepalived leaves its PID files behind and does not start while they exist
             argv = [self._keepalived, "-n", "-D", "-P", "-G", "-p", f"{own}.{spawned_at}.pid", "-r", f"{own}.{spawned_at}.vrrp"]
         with self._namespaces.inside(node), open(f"{own}.log", "ab") as log:
             argv += ["-l", "-f", self._write_file(node)]
@@ -254,7 +254,7 @@ class _Machines:
     def _kill(self, node: str) -> None:
         daemon = self._daemons.pop(node)
         with contextlib.suppress(ProcessLookupError):
-            os.killpg(daemon.pid, signal.SIGSTOP)  # so that no process sees another one die
+            os.killpg(daemon.pid, signal.SIGSTOP)  # stop all first, so that no process reacts to the death of another
             os.killpg(daemon.pid, signal.SIGKILL)
         self._loop.run_in_executor(None, daemon.wait)
 
@@ -293,7 +293,7 @@ class _Machines:
             case Trouble.PAUSE, _:
                 await self._match_carriers(node)
                 os.killpg(self._daemons[node].pid, signal.SIGSTOP if begins else signal.SIGCONT)
-                if begins:  # select(2) would go on with the time that was left; after a real pause that is over
+                if begins:  # wake up select(2): it would resume with its remaining timeout, which a real pause uses up
                     await self._ip(node, f"link set lo alias {self.now}")
             case (Trouble.RELOAD, True) | (Trouble.EDIT, _):
                 await self._reload(node, int(event.amount) * begins)
@@ -319,9 +319,9 @@ class _Machines:
 
     async def _match_carriers(self, node: str) -> None:
         for link, port in self._ports[node].items():
-            if Trouble.PAUSE not in port.troubles:  # the kernel of a paused machine notices nothing
+            if Trouble.PAUSE not in port.troubles:  # the kernel of a paused host does not see carrier changes
                 port.set_carrier(Trouble.LINK_DOWN not in port.troubles)
-                await self._ip(node, f"link show {link}")  # else it may tell of the change a second later
+                await self._ip(node, f"link show {link}")  # otherwise the kernel may report the change a second later
 
     def _remove(self, node: str, *addresses: str) -> None:
         table = self._tables[node]
@@ -330,7 +330,7 @@ class _Machines:
                 table.remove(observed.set)
 
     def _hand_over(self, node: str, request: schema.Failover) -> None:
-        with contextlib.suppress(ControlError):  # it is not master
+        with contextlib.suppress(ControlError):  # the node is not master
             ask(self._folder / f"{node}.run", request, PATIENCE_S)
 
     def _lose(self, loss: Event) -> None:

@@ -1,6 +1,6 @@
-"""Trials of seeds. They mostly sleep, so several run at once.
+"""Runs the scenarios of many seeds, in parallel because they mostly sleep.
 
-On a busy machine a run in which the rig itself was kept waiting is void, and a difference counts when it comes twice.
+To tolerate a busy host, a run is discarded if the test process itself was delayed, and a difference must occur twice.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from tests.interop.failover_differential.real_cluster import SLACK_S, run
 SERIES_S = 20.0
 RUNS = 4
 STAGGER_S = 1.0
-"""Between the beginnings of trials: the starts of their daemons are what needs the processors."""
+"""Delay between the starts of trials, because starting the daemons is the CPU-intensive phase."""
 
 
 @dataclass(frozen=True)
 class Trial:
-    """The events on the cluster of a seed, with Relevo or with that ``keepalived``; and the verdict of each run that counts."""
+    """Events for the cluster of a seed, run with Relevo or the given ``keepalived``, and the result of each valid run."""
 
     seed: int
     events: tuple[Event, ...]
@@ -49,7 +49,7 @@ class Trial:
 
 
 def trial_of(seed: int, keepalived: str = "") -> Trial:
-    """Return the trial of a seed. Namespaces share the wall clock, so nobody sets it."""
+    """Return the trial for a seed. It has no clock steps, because namespaces share the wall clock."""
     cluster = random_cluster(seed)
     events = random_events(cluster, seed, seconds=SERIES_S, incidents=2, troubles=set(Trouble) - {Trouble.CLOCK})
     return Trial(
@@ -58,7 +58,7 @@ def trial_of(seed: int, keepalived: str = "") -> Trial:
 
 
 def tried(trials: Iterable[Trial], at_once: int = 8) -> Iterator[Trial]:
-    """Yield the trials with their verdicts."""
+    """Run the trials and yield them with their results."""
     with ProcessPoolExecutor(at_once, get_context("fork")) as pool:
         begun = []
         for trial in trials:
@@ -68,7 +68,7 @@ def tried(trials: Iterable[Trial], at_once: int = 8) -> Iterator[Trial]:
 
 
 def shrunk(trial: Trial) -> Trial:
-    """Return a trial that differs, with no more events than that takes."""
+    """Return a trial that still differs with as few events as possible."""
     smallest = [trial]
 
     def differs(events: tuple[Event, ...]) -> bool:

@@ -1,4 +1,4 @@
-"""A learning switch between TAP devices, whose ports have the troubles of ``relevo.sim.events``. Not every kernel has netem."""
+"""A learning switch between TAP devices that injects the faults of ``relevo.sim.events``, as not every kernel has netem."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from relevo.sim.events import Trouble
 
 TUN = "/dev/net/tun"
 TUNSETIFF, TUNSETCARRIER, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x400454E2, 0x0002, 0x1000
-"""Of linux/if_tun.h."""
+"""From linux/if_tun.h."""
 PROTOCOL_AT = {b"\x08\x00": 23, b"\x86\xdd": 20}
-"""Where a frame of IPv4 or IPv6 has the number of its protocol."""
+"""Offset of the IP protocol number in a frame, by EtherType."""
 VRRP = 112
 MUTE = {Trouble.CRASH, Trouble.PAUSE, Trouble.LINK_DOWN, Trouble.CUT, Trouble.CUT_OUT}
 DEAF = {Trouble.CRASH, Trouble.PAUSE, Trouble.LINK_DOWN, Trouble.CUT, Trouble.CUT_IN}
@@ -24,7 +24,7 @@ DEAF = {Trouble.CRASH, Trouble.PAUSE, Trouble.LINK_DOWN, Trouble.CUT, Trouble.CU
 
 @dataclass(eq=False)
 class Port:
-    """The end of a cable, and the amount of each trouble that it has now."""
+    """A switch port, with its active faults and their parameters."""
 
     descriptor: int
     troubles: dict[Trouble, float] = field(default_factory=dict)
@@ -41,7 +41,7 @@ class Switch:
         self._learnt: dict[bytes, Port] = {}
 
     def plug(self, link: str) -> Port:
-        """Make a link in the namespace of this thread."""
+        """Create a TAP interface in the current thread's namespace and attach it to the switch."""
         port = Port(os.open(TUN, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC))
         self._ports.append(port)
         fcntl.ioctl(port.descriptor, TUNSETIFF, struct.pack("16sH22x", link.encode(), IFF_TAP | IFF_NO_PI))
@@ -54,7 +54,7 @@ class Switch:
         known = self._learnt.get(frame[:6])
         for port in self._ports if known is None or Trouble.LINK_DOWN in known.troubles else (known,):
             if port is not sender and not _drops(port, frame, DEAF):
-                with contextlib.suppress(OSError):  # its link is not up yet
+                with contextlib.suppress(OSError):  # the interface is not up yet
                     os.write(port.descriptor, frame)
 
     def close(self) -> None:

@@ -1,10 +1,10 @@
-"""IPVS says what becomes of a packet: the same hosts and the same dialogues for it and for the eBPF plane.
+"""Differential test of packet handling: the eBPF data plane must behave like IPVS on the same hosts and scenarios.
 
-    generate   seed → a host, and dialogues on it
-    packets    what clients, servers and routers send; what they make of the frames that they get
-    stage      plays dialogues through one plane, here or in user-mode Linux
-    judge      compares the two, and shrinks what differs
-    known      what differs on purpose: each has a row in docs/reference/keepalived-differences.md
+    generate            produces a host setup and its scenarios from a seed
+    packets             builds the packets that clients, servers and routers send, and decodes the frames that they receive
+    player              runs scenarios through one data plane, locally or in user-mode Linux
+    compare             compares the two results, and shrinks a scenario that differs
+    known_differences   intended differences, each with a row in docs/reference/keepalived-differences.md
 
-``python -m tests.interop.packet_differential 0-499`` judges 10 000 dialogues on 500 hosts, as root.
+``python -m tests.interop.packet_differential 0-499`` compares 10 000 scenarios on 500 hosts. It requires root.
 """

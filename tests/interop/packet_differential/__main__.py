@@ -1,4 +1,4 @@
-"""python -m tests.interop.packet_differential SEEDS: judge the hosts of these seeds, such as 0-499, with their dialogues."""
+"""python -m tests.interop.packet_differential SEEDS: compare the hosts and scenarios of these seeds, such as 0-499."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from tests.interop.packet_differential.compare import Ipvs, judge
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("seeds", type=seeds, metavar="SEEDS")
-    parser.add_argument("--dialogues", type=int, default=20, help="on each host (20)")
-    parser.add_argument("--faults", type=int, default=10, help="stop after so many kinds of fault (10)")
-    parser.add_argument("--whole", action="store_true", help="do not shrink them")
+    parser.add_argument("--dialogues", type=int, default=20, help="number of scenarios per host (default: 20)")
+    parser.add_argument("--faults", type=int, default=10, help="stop after this many kinds of difference (default: 10)")
+    parser.add_argument("--whole", action="store_true", help="do not shrink differing scenarios")
     options = parser.parse_args()
     kernel = shutil.which("linux.uml", path=PATH)
     if os.geteuid() != 0 or kernel is None:
-        parser.error("it needs root, and Debian's package user-mode-linux")
+        parser.error("root and the Debian package user-mode-linux are required")
     os.environ["PATH"] = PATH
     own_bpf_file_system()
     with contextlib.closing(Ipvs(kernel)) as ipvs:

@@ -1,4 +1,4 @@
-"""Plays the same through IPVS and through the eBPF plane, and shrinks what differs without a reason."""
+"""Runs the same scenarios through IPVS and the eBPF data plane, and shrinks those that differ unexpectedly."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.interop.packet_differential.player import Play, Transcript, perform
 from tests.uml.rig import Kernels
 
 PLAYS_OF_A_KERNEL = 25
-"""A machine runs for a limited time."""
+"""The guest is rebooted after this many batches, because its run time is limited."""
 
 
 class Ipvs:
@@ -46,13 +46,13 @@ class Ipvs:
         self._folder.cleanup()
 
     def beside_ours(self, play: Play) -> list[tuple[Transcript, Transcript]]:
-        """Return for each dialogue the transcript of IPVS, and ours."""
+        """Return the transcripts of IPVS and of Relevo for each scenario."""
         if self._plays == PLAYS_OF_A_KERNEL:
             self.close()
             self._boot()
         folder = Path(self._folder.name)
-        (folder / "asked").write_bytes(msgspec.json.encode(play))
-        (folder / "asked").rename(folder / f"play-{self._plays}")
+        (folder / "request").write_bytes(msgspec.json.encode(play))
+        (folder / "request").rename(folder / f"play-{self._plays}")
         answer = folder / f"transcripts-{self._plays}"
         self._plays += 1
         ours = asyncio.run(perform(EbpfPlane(ROOT / "relevo" / f"judged-{os.getpid()}", SMALL), play))
@@ -64,7 +64,7 @@ class Ipvs:
 
 @dataclass
 class Report:
-    """What was compared, how often each known difference was met, and one example of each kind of fault."""
+    """The amount compared, how often each known difference occurred, and one example of each kind of unexpected difference."""
 
     hosts: int = 0
     dialogues: int = 0
@@ -74,14 +74,15 @@ class Report:
 
     def __str__(self) -> str:
         lines = [
-            f"{self.hosts} hosts, {self.dialogues} dialogues, {self.steps} steps compared: {len(self.faults)} kinds of fault"
+            f"{self.hosts} hosts, {self.dialogues} scenarios, {self.steps} steps compared: {len(self.faults)} kinds of "
+            "unexpected difference"
         ]
         lines += [f"{count:6} {reason}" for reason, count in self.known.most_common()]
         return "\n".join((*lines, *self.faults.values()))
 
 
 def judge(ipvs: Ipvs, seeds: Iterable[int], count: int, most_faults: int, *, shrink: bool = True) -> Report:
-    """Judge ``count`` dialogues on the host of each seed, until so many kinds of fault are found."""
+    """Compare ``count`` scenarios on each seed's host, until ``most_faults`` kinds of unexpected difference are found."""
     report = Report()
     for seed in seeds:
         host, dialogues = generate(seed, count)
@@ -96,27 +97,27 @@ def judge(ipvs: Ipvs, seeds: Iterable[int], count: int, most_faults: int, *, shr
             if least := _shrunk(ipvs, fault) if shrink else fault:
                 report.faults[fault.kind] = f"\nseed {seed}, {least}"
             else:
-                report.known[f"not seen again when played slowly: {fault.kind}"] += 1
+                report.known[f"not reproduced in a slow run: {fault.kind}"] += 1
             if len(report.faults) >= most_faults:
                 return report
     return report
 
 
 def _compare(host: Host, dialogue: Dialogue, theirs: Transcript, ours: Transcript) -> tuple[Difference | None, list[str], int]:
-    """Return the first difference without a reason, the reasons of those before it, and how many steps could be compared."""
+    """Return the first unexpected difference, the known differences before it, and the number of steps compared."""
     reasons = []
     for difference in differences(host, dialogue, theirs, ours):
         reason = reason_of(difference)
         if reason is None:
             return difference, reasons, difference.at
         reasons.append(reason.row)
-        if reason.lasts:  # the two tables differ from here on
+        if reason.lasts:  # the connection tables differ from here on
             return None, reasons, difference.at
     return None, reasons, len(dialogue.steps)
 
 
 def _shrunk(ipvs: Ipvs, fault: Difference) -> Difference | None:
-    """Return the fault with as few steps and traits as have it; ``None`` if it has gone when played slowly."""
+    """Shrink a difference to the fewest steps and host traits. Return ``None`` if a slow run does not reproduce it."""
 
     def first_with_it(host: Host, dialogues: list[Dialogue]) -> Difference | None:
         played = zip(dialogues, ipvs.beside_ours(Play(host, dialogues, slowly=True)), strict=True)
@@ -134,7 +135,7 @@ def _shrunk(ipvs: Ipvs, fault: Difference) -> Difference | None:
 
 
 def _simpler(dialogue: Dialogue) -> list[Dialogue]:
-    """Return the dialogue without one client, without a run of steps, or without persistence: the shortest first."""
+    """Return variants of a scenario without one client, some consecutive steps, or persistence, shortest first."""
     steps = dialogue.steps
     fewer = {tuple(step for step in steps if step.client != client) for client in range(3)}
     fewer |= {steps[:at] + steps[at + size :] for size in (1, 4) for at in range(len(steps))}

@@ -1,4 +1,4 @@
-"""Hosts and dialogues by lot. A seed gives the same ones on every machine."""
+"""Generates random host setups and scenarios. A seed gives the same result on every host."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from relevo.model import Forwarding, Protocol
 
 
 def _rules(*rules: str) -> str:
-    """Return commands for both versions of IP. They are iptables', as user-mode Linux has no nftables for IP."""
+    """Return iptables commands for IPv4 and IPv6. User-mode Linux has no nftables support for IP."""
     versions = (("iptables", "10.7.0.66", "icmp"), ("ip6tables", "fd00:7::66", "icmpv6"))
     return "\n".join(
         f"{program}-legacy -w {rule.format(banned=banned, icmp=icmp)}" for program, banned, icmp in versions for rule in rules
@@ -28,7 +28,7 @@ DEVICES: Final = {
     "macvlan": "ip link set outside name o up; ip link add outside link o type macvlan",
     "bridge": "ip link set inside name i up; ip link add inside type bridge; ip link set i master inside",
 }
-"""What takes the place of an interface before it has addresses."""
+"""Commands that replace an interface with another device type before addresses are assigned."""
 TRAITS: Final = {
     "accepts all": _rules("-A INPUT -i lo -j ACCEPT"),
     "tracks connections": _rules("-A INPUT -m conntrack --ctstate INVALID"),
@@ -41,21 +41,21 @@ TRAITS: Final = {
     "rejects": _rules("-I INPUT -s {banned} -j REJECT"),
     "marks": _rules(*(f"-t mangle -A PREROUTING {ports} -j MARK --set-mark {MARK}" for ports in _from(MARKED_PORTS))),
     "null route": "ip route add blackhole 10.7.0.66; sysctl -w net.ipv4.conf.all.rp_filter=2",
-    "strict sources": "sysctl -w net.ipv4.conf.all.rp_filter=1",
-    "strict sources, as Red Hat": "sysctl -w net.ipv4.conf.outside.rp_filter=1 net.ipv4.conf.lo.rp_filter=1",
+    "strict rp_filter": "sysctl -w net.ipv4.conf.all.rp_filter=1",
+    "strict rp_filter per interface, as on Red Hat": "sysctl -w net.ipv4.conf.outside.rp_filter=1 net.ipv4.conf.lo.rp_filter=1",
     "routes by source": "ip rule add from 10.1.0.240 table 7; ip route add default via 10.1.0.3 table 7",
-    "narrow to servers": "ip link set inside mtu 1400",
-    "narrow to clients": "ip route change 10.7.0.0/16 via 10.1.0.2 mtu 1300; ip route change fd00:7::/64 via fd00:1::2 mtu 1300",
-    "shapes": "tc qdisc add dev inside root tbf rate 10gbit burst 1m latency 1s",
+    "low MTU to servers": "ip link set inside mtu 1400",
+    "low client MTU": "ip route change 10.7.0.0/16 via 10.1.0.2 mtu 1300; ip route change fd00:7::/64 via fd00:1::2 mtu 1300",
+    "traffic shaping": "tc qdisc add dev inside root tbf rate 10gbit burst 1m latency 1s",
 }
-"""What a host can have, as commands of a shell. Each is within what user-mode Linux has."""
+"""Optional host settings, as shell commands. User-mode Linux supports all of them."""
 
 Host = tuple[str, ...]
 """Names of ``DEVICES`` and ``TRAITS``."""
 
 
 class Act(enum.StrEnum):
-    """What happens next. A server answers where the last packet of that client came from, if it has got one."""
+    """The action of a step. A server replies to the source of the last packet that it received from that client, if any."""
 
     SYN = "SYN"
     SEND = "client sends"
@@ -65,12 +65,12 @@ class Act(enum.StrEnum):
     ANSWER = "server sends"
     SERVER_FIN = "server closes"
     SERVER_RESET = "server resets"
-    TOO_BIG = "a router says that the last answer was too big"
-    CLOSED = "server says that its port is closed"
-    SILENCE = "silence beyond the time-out"
+    TOO_BIG = "router reports that the last reply was too big"
+    CLOSED = "server reports that its port is closed"
+    SILENCE = "idle for longer than the timeout"
     DRAIN = "its server gets weight 0"
     REMOVE = "its server is removed"
-    RESTORE = "all servers are back"
+    RESTORE = "all servers are restored"
 
 
 class Form(enum.StrEnum):
@@ -78,16 +78,16 @@ class Form(enum.StrEnum):
 
     PLAIN = "plain"
     TWICE = "twice at once"
-    LARGE = "1500 bytes, and again with fewer"
+    LARGE = "1500 bytes, then resent smaller"
     FRAGMENTS = "in fragments"
     LAST_FIRST = "in fragments, the last one first"
-    OPTIONS = "with options of IP"
+    OPTIONS = "with IP options"
     MARKED = "with DSCP and ECN"
-    LAST_HOP = "with one hop left, and again with enough"
+    LAST_HOP = "with TTL 1, then resent with a normal TTL"
 
 
 class Step(msgspec.Struct, frozen=True):
-    """Client 0 and client 1 have one address and two ports; client 2 is the one that hosts ban."""
+    """One step. Clients 0 and 1 are two ports of one address; client 2 is the address that the ban rules match."""
 
     client: int
     act: Act
@@ -98,7 +98,7 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Dialogue(msgspec.Struct, frozen=True):
-    """A service of two servers, and what is said to it. IPVS has no FULLNAT, and is asked what NAT does."""
+    """A service with two servers, and the steps run against it. IPVS has no FULLNAT, so its NAT serves as the reference."""
 
     version: int
     protocol: Protocol
@@ -116,11 +116,11 @@ class Dialogue(msgspec.Struct, frozen=True):
 _ENDS: Final = ((Act.FIN, Act.SERVER_FIN, Act.SEND), (Act.SERVER_FIN, Act.FIN, Act.ANSWER), (Act.RESET,), (Act.SERVER_RESET,), ())
 _EVENTS: Final = (Act.TOO_BIG, Act.CLOSED, Act.DRAIN, Act.REMOVE, Act.RESTORE)
 _SILENT: Final = 0.02
-"""Share of the dialogues with a silence, which takes seconds."""
+"""Fraction of scenarios with an idle period, which takes seconds."""
 
 
 def generate(seed: int, count: int) -> tuple[Host, list[Dialogue]]:
-    """Return a host and so many dialogues. A larger count begins with the same ones."""
+    """Return a host setup and ``count`` scenarios. A larger count starts with the same scenarios."""
     lot = random.Random(seed)
     host = tuple(lot.sample([*DEVICES, *TRAITS], lot.choice((0, 1, 2, 3, 4, 6))))
     return host, [_dialogue(lot, by_mark="marks" in host and lot.random() < 0.5) for _ in range(count)]
@@ -139,9 +139,9 @@ def _dialogue(lot: random.Random, *, by_mark: bool) -> Dialogue:
 
 
 def _script(lot: random.Random, client: int, protocol: Protocol) -> list[Step]:
-    """Return what one client does from one port: as it should be, and then with losses, repetitions and events."""
+    """Return the steps of one client port: a regular exchange, with random losses, duplicates and events added."""
     acts: list[Act] = []
-    for _ in range(lot.choice((1, 1, 2))):  # the port is used again
+    for _ in range(lot.choice((1, 1, 2))):  # two iterations reuse the port
         talk = lot.choices((Act.SEND, Act.ANSWER), k=lot.randint(0, 3))
         acts += (Act.SYN, Act.ACCEPT, Act.SEND, *talk, *lot.choice(_ENDS)) if protocol is Protocol.TCP else (Act.SEND, *talk)
     acts = [act for act in acts for _ in range(lot.choices((0, 1, 2), (1, 18, 1))[0])]
@@ -149,7 +149,7 @@ def _script(lot: random.Random, client: int, protocol: Protocol) -> list[Step]:
         acts.insert(lot.randint(0, len(acts)), event)
     steps = []
     for act in acts:
-        # Only data is large, and TCP cuts it into segments, not into fragments.
+        # Only data packets are large, and TCP splits data into segments instead of fragments.
         forms = [Form.TWICE, Form.OPTIONS, Form.MARKED, Form.LAST_HOP, *[Form.LARGE] * (act in (Act.SEND, Act.ANSWER))]
         forms += [Form.FRAGMENTS, Form.LAST_FIRST] * (protocol is Protocol.UDP)
         steps.append(Step(client, act, lot.choice(forms) if act not in _EVENTS and lot.random() < 0.2 else Form.PLAIN))

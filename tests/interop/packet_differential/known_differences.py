@@ -1,4 +1,4 @@
-"""Where the two transcripts differ, and which of these differences are meant."""
+"""Finds the differences between two transcripts, and identifies the intended ones."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.interop.packet_differential.player import Transcript
 
 @dataclass(frozen=True)
 class Difference:
-    """What only IPVS has shown after step ``at``, and what only our plane has. After the last step comes the table."""
+    """The packets seen only with IPVS and only with Relevo after step ``at``. The connection table follows the last step."""
 
     host: Host
     dialogue: Dialogue
@@ -33,13 +33,13 @@ class Difference:
 
     @property
     def fields(self) -> list[str]:
-        """The fields that differ, if each has shown one packet of the same sort."""
+        """The fields that differ, if each side produced one packet of the same type."""
         if len(self.theirs) != 1 or len(self.ours) != 1 or self.theirs[0].what != self.ours[0].what:
             return []
         return [name for name in Seen.__struct_fields__ if getattr(self.theirs[0], name) != getattr(self.ours[0], name)]
 
     def shows(self, theirs: str, *ours: str) -> bool:
-        """Whether each has shown one packet whose sort begins so, or nothing for an empty word."""
+        """Whether each side produced one packet whose type has the given prefix. An empty prefix means no packet."""
         one, other = (" and ".join(seen.what for seen in side) for side in (self.theirs, self.ours))
         return all(
             " and " not in shown and any(shown.startswith(word) if word else not shown for word in words)
@@ -48,19 +48,19 @@ class Difference:
 
     @property
     def kind(self) -> str:
-        """What stays the same when it is shrunk."""
+        """The category of the difference, which shrinking preserves."""
         theirs, ours = (", ".join(sorted({seen.what for seen in side})) or "nothing" for side in (self.theirs, self.ours))
-        return f"{theirs} with another {' and '.join(self.fields)}" if self.fields else f"{theirs} by IPVS, {ours} here"
+        return f"{theirs} with different {' and '.join(self.fields)}" if self.fields else f"IPVS: {theirs}; Relevo: {ours}"
 
     def __str__(self) -> str:
-        lines = [f"{self.dialogue} on a host with {', '.join(self.host) or 'nothing special'}: {self.kind}"]
+        lines = [f"{self.dialogue} on a host with {', '.join(self.host) or 'default settings'}: {self.kind}"]
         lines += [f"  {step}" for step in self.dialogue.steps[: self.at + 1]]
-        lines += [f"    {name}: {seen}" for name, side in (("IPVS", self.theirs), ("ours", self.ours)) for seen in side]
+        lines += [f"    {name}: {seen}" for name, side in (("IPVS", self.theirs), ("Relevo", self.ours)) for seen in side]
         return "\n".join(lines)
 
 
 def differences(host: Host, dialogue: Dialogue, theirs: Transcript, ours: Transcript) -> Iterator[Difference]:
-    """Yield them in their order."""
+    """Yield the differences in step order."""
     for at, (one, other) in enumerate(zip(theirs, ours, strict=True)):
         if one != other:
             yield Difference(host, dialogue, at, [*(Counter(one) - Counter(other))], [*(Counter(other) - Counter(one))])
@@ -68,9 +68,7 @@ def differences(host: Host, dialogue: Dialogue, theirs: Transcript, ours: Transc
 
 @dataclass(frozen=True)
 class Reason:
-    """A row of the table in docs/reference/keepalived-differences.md. If it ``lasts``, the rest of the dialogue cannot be
-    compared.
-    """
+    """A row of docs/reference/keepalived-differences.md. If ``lasts`` is set, later steps cannot be compared."""
 
     row: str
     applies: Callable[[Difference], bool]
@@ -92,7 +90,7 @@ def _error_of_ipv6_server(difference: Difference) -> bool:
 
 def _above_mtu_of_route(difference: Difference) -> bool:
     too_big = difference.shows("error 3/4", "segment", "datagram") or difference.shows("error 2/0", "segment", "datagram")
-    return too_big and "narrow to clients" in difference.host
+    return too_big and "low client MTU" in difference.host
 
 
 def _joined_by_bridge(difference: Difference) -> bool:
@@ -100,13 +98,13 @@ def _joined_by_bridge(difference: Difference) -> bool:
 
 
 def _answer_past_null_route(difference: Difference) -> bool:
-    """The kernel routes an answer before IPVS gives it the virtual address, and so before a rule for that address applies."""
+    """The kernel routes a reply before IPVS rewrites its source to the VIP, so a routing rule for the VIP does not apply."""
     to_banned = all(seen.at == "second router" and seen.destination.startswith("10.7.0.66") for seen in difference.ours)
     return not difference.theirs and to_banned and "null route" in difference.host
 
 
 def _of_removed_server(difference: Difference) -> bool:
-    """Whether the client may have had the server. With persistence that is so for its other ports too."""
+    """Whether the client may have been using the removed server. With persistence, that includes its other ports."""
     removals = [at for at, step in enumerate(difference.before) if step.act is Act.REMOVE]
     if not removals or not all(seen.intact for seen in difference.ours):
         return False
@@ -115,7 +113,7 @@ def _of_removed_server(difference: Difference) -> bool:
 
 
 def _port_used_again(difference: Difference) -> bool:
-    """IPVS has the former connection a moment longer: it counts for the pick, and stays if there is no server."""
+    """IPVS keeps the previous connection slightly longer: it affects scheduling, and stays if no server is available."""
     dialogue, acts = difference.dialogue, Counter(step.act for step in difference.before)
     syns = Counter(step.client for step in dialogue.steps[: difference.at + 1] if step.act is Act.SYN)
     stays = dialogue.forwarding is Forwarding.FULLNAT and acts[Act.RESET] + acts[Act.SERVER_RESET] > 0
@@ -132,13 +130,13 @@ def _syn_to_drained_server(difference: Difference) -> bool:
 
 
 def _half_closed_and_silent(difference: Difference) -> bool:
-    """Only the client has closed: to IPVS that is CLOSE_WAIT, whose time-out nobody can set."""
+    """If only the client has closed, IPVS is in CLOSE_WAIT, whose timeout is not configurable."""
     acts = [step.act for step in difference.before]
     return Act.SILENCE in acts and Act.FIN in acts[: acts.index(Act.SILENCE)] and difference.shows("segment", "reset")
 
 
 def _after_extension_header(difference: Difference) -> bool:
-    """``set_tcp_state`` in ip_vs_proto_tcp.c takes the flags from behind the first header of IPv6."""
+    """``set_tcp_state`` in ip_vs_proto_tcp.c reads the TCP flags directly after the fixed IPv6 header."""
     version, protocol = difference.dialogue.version, difference.dialogue.protocol
     return (version, protocol) == (6, Protocol.TCP) and any(step.form is Form.OPTIONS for step in difference.before)
 

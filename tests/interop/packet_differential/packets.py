@@ -1,4 +1,4 @@
-"""What clients, servers and routers send, and what they make of the frames that they get."""
+"""Builds the packets that clients, servers and routers send, and decodes the frames that they receive."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _ICMP: Final = (1, 58)
 
 
 class Seen(msgspec.Struct, frozen=True, order=True):
-    """A packet as its receiver has it: out of its tunnel, and in one piece."""
+    """A packet as its receiver sees it, after decapsulation and reassembly."""
 
     at: str
     what: str
@@ -52,9 +52,9 @@ class Seen(msgspec.Struct, frozen=True, order=True):
 
 
 def packets(source: Endpoint, destination: Endpoint, protocol: Protocol, act: Act, form: Form, number: int) -> list[Packet]:
-    """Return what is sent for one step. ``number`` tells it from the others.
+    """Return the packets to send for one step. ``number`` makes them distinguishable from those of other steps.
 
-    What a director may refuse is sent again in a way that it takes: IPVS counts even a refused segment for the state.
+    A packet that a director may reject is resent in an acceptable form, because even a rejected segment changes the IPVS state.
     """
     hops, traffic_class = 60, 0xBA if form is Form.MARKED else 0
     ends = {"src": source.address, "dst": destination.address}
@@ -84,7 +84,7 @@ def packets(source: Endpoint, destination: Endpoint, protocol: Protocol, act: Ac
 
 
 def error(sender: str, about: Packet, *, too_big: bool) -> Packet:
-    """Return the error that a router or a server sends about a packet."""
+    """Return the ICMP error that a router or a server sends about a packet."""
     quoted = Raw(bytes(about)[:200])
     if isinstance(about, IPv6):
         return IPv6(src=sender, dst=about.src) / (ICMPv6PacketTooBig(mtu=1280) if too_big else ICMPv6DestUnreach(code=4)) / quoted
@@ -92,7 +92,7 @@ def error(sender: str, about: Packet, *, too_big: bool) -> Packet:
 
 
 def received(datagrams: Iterable[bytes]) -> list[tuple[Packet, bool]]:
-    """Return the whole packets in what one host has got, and whether each came by a tunnel."""
+    """Return the reassembled packets that one host received, and whether each was tunnelled."""
     outer = _whole(map(_decoded, datagrams))
     tunnelled = [bytes(packet.payload) for packet in outer if _protocol(packet) in (4, 41)]
     plain = [(packet, False) for packet in outer if _protocol(packet) not in (4, 41)]
@@ -108,7 +108,7 @@ def _protocol(packet: Packet) -> int:
 
 
 def _whole(arrived: Iterable[Packet]) -> list[Packet]:
-    """Return packets with their fragments joined, and without those that lack one; scapy would fill the gap."""
+    """Reassemble fragments and discard incomplete packets, whose gaps scapy would fill."""
     whole = []
     pieces: dict[int, list[tuple[int, bool, bytes, Packet]]] = {}  # offset, whether more follow, data, the fragment
     for packet in arrived:
@@ -132,7 +132,7 @@ def _whole(arrived: Iterable[Packet]) -> list[Packet]:
 
 
 def describe(at: str, packet: Packet) -> Seen:
-    """Return what matters of a packet to its receiver. Of an error that is its kind, and which packet it is about."""
+    """Return the fields of a packet that matter to its receiver: for an ICMP error, its type and the quoted packet."""
     protocol, segment = _transport(bytes(packet))
     ipv6 = isinstance(packet, IPv6)
     addresses = bytes(packet)[8:40] if ipv6 else bytes(packet)[12:20]
@@ -161,6 +161,6 @@ def _transport(datagram: bytes) -> tuple[int, bytes]:
     if datagram[0] >> 4 == 4:
         return datagram[9], datagram[(datagram[0] & 15) * 4 :]
     protocol, rest = datagram[6], datagram[40:]
-    while protocol in (44, 60):  # a fragment's header, and options: 8 bytes each, as they are sent here
+    while protocol in (44, 60):  # fragment and destination options headers, 8 bytes each in these tests
         protocol, rest = rest[0], rest[8:]
     return protocol, rest

@@ -1,9 +1,9 @@
-"""Plays dialogues through one plane. This process is every client, router and server, at the far ends of the director's cables.
+"""Runs scenarios through one data plane. This process acts as all clients, routers and servers on the director's links.
 
     clients 10.7.0.x ── routers 10.1.0.2, .3 ── outside │ director │ inside ── servers 10.2.0.11, .12
 
-``python -m tests.interop.packet_differential.player FOLDER`` plays through IPVS what is asked in a folder, which user-mode Linux
-shares.
+``python -m tests.interop.packet_differential.player DIRECTORY`` runs the requests in a directory through IPVS. The directory is
+shared with user-mode Linux.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from tests.interop.packet_differential.packets import Seen
 
 DIRECTOR: Final = bytes.fromhex("020000000001")
 NEIGHBOURS: Final = {2: "router", 3: "second router", 11: "server 1", 12: "server 2"}
-"""By the last number of their addresses, which is that of their hardware address too."""
+"""Keyed by the last byte of the IP address, which is also the last byte of the MAC address."""
 ADDRESSES: Final = """
 sysctl -w net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1 net.ipv4.icmp_ratelimit=0 net.ipv6.icmp.ratelimit=0
 ip -batch - <<END
@@ -68,7 +68,7 @@ END
 """
 PAUSE_S: Final = 0.03
 SILENCE_S: Final = 2.5
-"""Beyond a time-out of one second, with the coarse timers of a kernel."""
+"""Long enough for a timeout of one second to expire, given the kernel's coarse timers."""
 _ETH_P_ALL, _SIOCETHTOOL, _ETHTOOL_STXCSUM, _PACKET_IGNORE_OUTGOING, _SOL_PACKET = 3, 0x8946, 0x17, 23, 263
 _ASK: Final = bytes(
     Ether(src="02:00:00:00:00:02", dst="02:00:00:00:00:01") / ARP(hwsrc="02:00:00:00:00:02", psrc="10.1.0.2", pdst="10.1.0.1")
@@ -76,7 +76,7 @@ _ASK: Final = bytes(
 
 
 class Play(msgspec.Struct, frozen=True):
-    """Dialogues on a host. ``slowly``: with a pause after each step."""
+    """A batch of scenarios for one host. ``slowly`` adds a pause after each step."""
 
     host: Host
     dialogues: list[Dialogue]
@@ -84,16 +84,16 @@ class Play(msgspec.Struct, frozen=True):
 
 
 Transcript = list[list[Seen]]
-"""What everybody got after each step, and at last the connections in the table."""
+"""The packets received after each step, followed by the contents of the connection table."""
 
 
 def address(version: int, network: int, host: int) -> str:
-    """Return an address of the picture above."""
+    """Return an address of the network in the module docstring."""
     return f"10.{network}.0.{host}" if version == 4 else f"fd00:{network}::{host}"
 
 
 class Cables:
-    """The far ends."""
+    """The peer ends of the director's two links."""
 
     def __init__(self, *, slowly: bool) -> None:
         self._slowly = slowly
@@ -108,17 +108,17 @@ class Cables:
             end.close()
 
     async def send(self, sender: int, sent: list[Packet]) -> dict[int, list[bytes]]:
-        """Send packets from a neighbour; return what each neighbour has got when nothing is under way any more."""
+        """Send packets from a neighbour; return what each neighbour has received once no packet is in flight."""
         cable, addresses = self._ends["inside" if sender > 10 else "outside"], DIRECTOR + DIRECTOR[:5] + bytes((sender,))
         for packet in sent:
-            with contextlib.suppress(OSError):  # too large for the director's end: a real cable loses it in silence
+            with contextlib.suppress(OSError):  # exceeds the director's MTU: a real link would drop it silently
                 cable.send(addresses + (b"\x08\x00" if packet.version == 4 else b"\x86\xdd") + bytes(packet))
-        await asyncio.sleep(PAUSE_S if self._slowly or len(sent) > 2 else 0)  # fragments may go by way of the plane's process
+        await asyncio.sleep(PAUSE_S if self._slowly or len(sent) > 2 else 0)  # fragments may pass through user space
         frames, outside = [], self._ends["outside"]
-        # A processor has one queue for all devices, and no filter of IP stops ARP. So each answer shows that the packets have
-        # made two more steps; by way of ``lo`` they make five.
+        # A CPU has one backlog queue for all devices, and no IP filter blocks ARP. Each ARP reply therefore proves that the
+        # packets have advanced two more hops. The path through ``lo`` has five.
         for _ in range(3):
-            await asyncio.sleep(0)  # the plane's own work, such as packets that filters have held
+            await asyncio.sleep(0)  # let the data plane work, for example on packets that filters have queued
             outside.send(_ASK)
             while (frame := outside.recv(9000))[12:14] != _ASK[12:14]:
                 frames.append(frame)
@@ -128,13 +128,13 @@ class Cables:
                     frames.append(os.read(end.fileno(), 9000))
         arrived: dict[int, list[bytes]] = {}
         for frame in frames:
-            if frame[:5] == DIRECTOR[:5] and frame[5] in NEIGHBOURS:  # not what IPv6 multicasts
+            if frame[:5] == DIRECTOR[:5] and frame[5] in NEIGHBOURS:  # ignore IPv6 multicast
                 arrived.setdefault(frame[5], []).append(frame[14:])
         return arrived
 
 
 class Performance:
-    """One dialogue, with a service and with ports of its own."""
+    """Runs one scenario with its own service and ports."""
 
     def __init__(self, plane: Plane, cables: Cables, dialogue: Dialogue, number: int) -> None:
         self._plane, self._cables, self._dialogue = plane, cables, dialogue
@@ -147,16 +147,16 @@ class Performance:
             self._key = ServiceKey(dialogue.protocol, Endpoint("0.0.0.0" if version == 4 else "::", 0), MARK)
         self._clients = [Endpoint(address(version, 7, host), 20_000 + 3 * number + at) for at, host in enumerate((2, 2, 66))]
         self._translates = forwarding in (Forwarding.NAT, Forwarding.FULLNAT)
-        # A port of its own: a removed server comes back with its connections where IPVS knows address and port.
+        # Use a unique port: IPVS restores a removed server with its connections if it recognises the address and port.
         port = 10_000 + number if self._translates else self._virtual.port
         self._servers = {
             host: ServerEntry(endpoint=Endpoint(address(version, 2, host), port), weight=host - 10, forwarding=forwarding)
             for host in (11, 12)
         }
         self._removed: set[int] = set()
-        self._served: dict[int, tuple[int, Packet]] = {}  # by client: the server that got its last packet, and that packet
+        self._served: dict[int, tuple[int, Packet]] = {}  # by client: its last packet and the server that received it
         self._answers: dict[int, Packet] = {}
-        self._aliases: dict[str, Endpoint] = {}  # who the ports of FULLNAT stand for
+        self._aliases: dict[str, Endpoint] = {}  # maps FULLNAT source endpoints to clients
         self._numbers = itertools.count(100 * number + 1)
 
     async def play(self) -> Transcript:
@@ -186,7 +186,7 @@ class Performance:
             case Act.SYN | Act.SEND | Act.FIN | Act.RESET:
                 return await self._send(step, 2, packets.packets(client, self._virtual, protocol, step.act, step.form, number))
             case Act.ACCEPT | Act.ANSWER | Act.SERVER_FIN | Act.SERVER_RESET if last and self._translates:
-                peer, own = packets.ends(last)  # by DR and TUN, answers do not pass the director
+                peer, own = packets.ends(last)  # with DR and TUN, replies bypass the director
                 return await self._send(step, server, packets.packets(own, peer, protocol, step.act, step.form, number))
             case Act.CLOSED if last and self._translates:
                 return await self._send(step, server, [packets.error(last.dst, last, too_big=False)])
@@ -195,12 +195,12 @@ class Performance:
                 answer = self._answers.get(step.client, direct)
                 return await self._send(step, 2, [packets.error(address(self._dialogue.version, 7, 9), answer, too_big=True)])
             case Act.SILENCE:
-                await self._plane.set_timeouts(PlaneTimeouts(1, 1, 1))  # a connection gets them with its next packet
+                await self._plane.set_timeouts(PlaneTimeouts(1, 1, 1))  # applies to a connection from its next packet
                 seen = await self._take(Step(step.client, Act.SEND))
                 await self._plane.set_timeouts(KERNEL_TIMEOUTS)
                 await asyncio.sleep(SILENCE_S)
-                await self._plane.observe()  # a balancer does that all the time
-                self._served.pop(step.client, None)  # an answer to no connection is the router's business, not the balancer's
+                await self._plane.observe()  # the balancer process polls continuously
+                self._served.pop(step.client, None)  # a reply without a connection is routed, not load-balanced
                 return seen
             case Act.DRAIN if server and server not in self._removed:
                 await self._apply(EditServer(self._key, msgspec.structs.replace(self._servers[server], weight=0)))
@@ -233,7 +233,7 @@ class Performance:
             self._answers[client] = packet
 
     def _as_by_nat(self, seen: Seen) -> Seen:
-        """Return a packet with the client in the place of the address and port that FULLNAT has given it."""
+        """Return the packet with the FULLNAT source address and port replaced by those of the client."""
         text = msgspec.json.encode(seen).decode()
         for alias, client in self._aliases.items():
             text = text.replace(alias, str(client))
@@ -242,7 +242,7 @@ class Performance:
 
 @contextlib.asynccontextmanager
 async def _host(play: Play) -> AsyncIterator[Cables]:
-    """Make a director and enter it."""
+    """Create the director's namespace and enter it."""
     neighbours = (
         f"neighbour add {address(version, network, host)} lladdr 02:00:00:00:00:{host:02x} dev {cable}"
         for version in (4, 6)
@@ -277,7 +277,7 @@ def _run(*commands: str) -> None:
 
 
 def _write_checksums(*interfaces: str) -> None:
-    """Have the kernel write checksums: it leaves them to a veth device, which writes none."""
+    """Disable checksum offload, because a veth device does not compute the offloaded checksums."""
     off = ctypes.create_string_buffer(struct.pack("II", _ETHTOOL_STXCSUM, 0))
     with socket.socket() as any_socket:
         for name in interfaces:
@@ -285,7 +285,7 @@ def _write_checksums(*interfaces: str) -> None:
 
 
 async def perform(plane: Plane, play: Play) -> list[Transcript]:
-    """Play all dialogues through a plane that has not been opened yet, and remove it."""
+    """Run all scenarios through a data plane that has not been opened yet, then remove it."""
     processors = os.sched_getaffinity(0)
     async with _host(play) as cables:
         try:
@@ -298,7 +298,7 @@ async def perform(plane: Plane, play: Play) -> list[Transcript]:
 
 
 def answer_for_ipvs(folder: Path) -> None:
-    """Answer the files ``play-0``, ``play-1`` … as they come, until the machine is switched off."""
+    """Process the request files ``play-0``, ``play-1`` … as they appear, until the guest is powered off."""
     _run("modprobe -a ipv6 ip_vs")
     for number in itertools.count():
         while not (asked := folder / f"play-{number}").exists():
