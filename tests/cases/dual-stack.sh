@@ -13,7 +13,7 @@ mac() { n "$1" cat /sys/class/net/eth0/address; }
 conf; start A; until_ 30 "has A $V4"; start B; until_ 30 "grep -q 'Entering BACKUP' $D/B.log"
 ok "without dual_stack only the first address family is served, as in keepalived" '[ "$(count A)" = 1 ]'
 conf dual_stack; hup A; hup B; within 15 "a reload adds the other family" "only A B && reach $V4 && reach $V6"
-ok "status lists both VIPs" '"$RELEVO" status V --run-dir "$D/A.run" | grep -q "addresses $V4/24 $V6/64"'
+ok "status lists both VIPs" '"$RELEVO" status V --run-dir "$D/A.run" | grep -q "VIPs $V4/24 $V6/64"'
 stop A; within 15 "both VIPs fail over, and the client's neighbour cache is updated" 'only B A && learnt "$(mac B)"'
 conf dual_stack use_vmac; hup B; within 15 "both VIPs use the same virtual MAC address" "learnt 00:00:5e:00:01:33 && reach $V4 && reach $V6"
 start A; within 30 "both VIPs keep the virtual MAC address after failback" "only A B && reach $V4 && reach $V6 && learnt 00:00:5e:00:01:33"

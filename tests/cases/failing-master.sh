@@ -8,8 +8,8 @@ says() { "$RELEVO" "$2" V --run-dir "$D/$1.run" | grep -q "$3"; }
 only() { has "$1" 10.71.0.9 && ! has "$2" 10.71.0.9; }
 start A; until_ 30 'has A 10.71.0.9'; start B; within 30 "B reports A as master" 'says B explain "master is 10.71.0.1"'
 rm "$D/A.up"; within 15 "the VIP leaves A" 'only B A'
-ok "A explains why its priority is 1" 'says A status "priority 1 instead of 150" && says A explain "1 while something fails"'
+ok "A explains why its priority is 1" 'says A status "priority 1 instead of 150" && says A explain "lowered to 1 during a local failure"'
 : >"$D/A.up"; within 15 "A recovers and does not preempt B" 'says A explain nopreempt && only B A'
-rm "$D/A.up"; until_ 15 'says A explain "priority is 1 "'; rm "$D/B.up"
+rm "$D/A.up"; until_ 15 'says A explain "priority is lowered to 1 "'; rm "$D/B.up"
 within 15 "the VIP stays when both scripts fail" 'says A explain "10.71.0.2, with priority 1\." && only B A'
 : >"$D/A.up"; within 15 "the VIP moves to the first node that recovers" 'only A B'

@@ -275,7 +275,7 @@ SITUATIONS: dict[str, Situation] = {
     ),
     "half of the servers down": Situation(lambda scene: scene.without("web-4"), Kind.SERVERS_DOWN, "RelevoServersDown"),
     "mail stuck": Situation(mail_stuck, Kind.ALERTS_STUCK, "RelevoAlertsWait"),
-    "reload refused": Situation(
+    "reload rejected": Situation(
         lambda scene: scene.rewritten(0, lambda text: text + "\nvirtual_server 192.168.6.240 {"),
         Kind.RELOAD_REFUSED,
         "RelevoReloadRefused",

@@ -35,7 +35,7 @@ class Standing:
     """A shared cluster on one lab backend."""
 
     def __init__(self, stage: str) -> None:
-        self.cluster = build(Loopback("as asked") if stage == "loopback" else Namespaces())
+        self.cluster = build(Loopback("as requested") if stage == "loopback" else Namespaces())
         self.cluster.start_servers()
         self._network = self._look()
 

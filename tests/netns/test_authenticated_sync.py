@@ -91,7 +91,7 @@ def test_higher_priority_node_preempts_once_it_is_in_sync(cluster: Cluster) -> N
     cluster.start_director(first)
     wait_for_state(cluster, first, "MASTER", 20.0)
     log = cluster.log_text(first).rpartition("Starting Relevo")[2]
-    before, complete, _ = log.partition("every connection of the master is here")
+    before, complete, _ = log.partition("all of the master's connections are on this node")
     assert complete and "Entering MASTER STATE" not in before
     assert [still_alive(sock, WEB) for sock in held] == [True] * HELD
 
@@ -107,7 +107,7 @@ def test_wrong_key_is_rejected_and_delays_preemption_only_up_to_the_limit(ebpf: 
     cluster.start_director(first)
     wait_for_state(cluster, first, "MASTER", 20.0)
     assert time.monotonic() - begun > LIMIT_S - 1
-    wait_for_log(cluster, first, "waits for the connections of 192.168.6.250, at most 6 secs")
+    wait_for_log(cluster, first, "Waiting up to 6 secs for connection sync from 192.168.6.250 before preempting")
 
 
 def test_unauthenticated_messages_create_no_connection(cluster: Cluster) -> None:

@@ -72,7 +72,11 @@ def test_invalid_adverts_are_counted_by_reason_and_cause_no_transition(pair: Pai
         forge(pair, pair.client, **changes)
         wait_until(lambda r=reason, b=before: refusals(pair, 0).get(r, 0) > b, 2.0, f"{name} is counted as {reason}")
         assert state_of(pair.cluster, high.host) == "MASTER", name
-    wait_for_log(pair.cluster, high.host, "dropped: checksum; further ones are only counted")
+    wait_for_log(
+        pair.cluster,
+        high.host,
+        f"Dropped an advert from {pair.client.address}: checksum; further ones are counted but not logged",
+    )
 
 
 def test_equal_priorities_elect_one_master_and_log_a_warning() -> None:
@@ -149,7 +153,7 @@ def test_removed_vip_is_restored(pair: Pair) -> None:
     pair.wait_for_master(node)
     pair.clear(node)
     wait_until(lambda: pair.has_address(node), 2.0, "the VIP is restored")
-    wait_for_log(pair.cluster, node.host, "putting it back")
+    wait_for_log(pair.cluster, node.host, "adding it again")
 
 
 def test_port_in_use_is_reported_and_the_service_recovers(tmp_path: Path) -> None:

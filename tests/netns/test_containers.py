@@ -156,7 +156,9 @@ def test_daemon_started_without_instances_waits_for_a_reload(folder: Path, conta
     half = GLOBALS + INSTANCE.partition("virtual_ipaddress")[0]
     (folder / "file.conf").write_text(half)
     os.kill(containers[0].first, signal.SIGHUP)
-    wait_until(lambda: "is somebody still writing?" in containers[0].log.read_text(), 20.0, "the truncated file is rejected")
+    wait_until(
+        lambda: "the file may still be being written" in containers[0].log.read_text(), 20.0, "the truncated file is rejected"
+    )
     (folder / "file.conf").write_text(GLOBALS + INSTANCE % "")
     os.kill(containers[0].first, signal.SIGHUP)
     wait_until(containers[0].has_address, 20.0, "the VIP is configured")

@@ -109,7 +109,7 @@ def test_commands_reach_the_daemon_and_its_files_are_private(folder: Path) -> No
     assert stat.S_IMODE((folder / "run").stat().st_mode) == 0o700
     second = subprocess.run(process.args, capture_output=True, text=True, timeout=20, check=False)
     assert second.returncode == 1
-    assert "another Relevo is listening" in second.stderr
+    assert "another Relevo daemon is listening" in second.stderr
     assert "Traceback" not in second.stderr
     (folder / "conf").write_text("vrrp_instance {")
     refused = relevo(folder, "reload")
@@ -186,4 +186,4 @@ def test_locked_memory_can_grow_without_privileges(folder: Path) -> None:
     process.terminate()
     assert process.wait(20) == 0
     assert "Traceback" not in log.read_text()
-    assert "director worker" not in log.read_text()
+    assert "VRRP process" not in log.read_text()

@@ -144,7 +144,7 @@ def test_live_updates_preserve_selection_focus_and_checkboxes(shown: Cluster) ->
         assert opened.execute_script("return document.activeElement.value") == "half a wo"
         assert mark.is_selected()
         press(opened, "Drain")
-        assert "Give 192.168.6.5:80 no new connections?" in text(opened)
+        assert "Drain 192.168.6.5:80 (no new connections)?" in text(opened)
         opened.back()
         assert mark_of(opened, "192.168.6.5:80"), "going back shows no resubmission prompt"
 

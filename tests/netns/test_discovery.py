@@ -112,7 +112,7 @@ def test_file_source_follows_changes_and_survives_invalid_or_missing_files(relev
     for bad in ("", '["10.0.0.1",', "[]"):
         replace(file, bad)
     file.unlink()
-    wait_until(lambda: "its 2 servers stay" in daemon.log.read_text(), 10, "the log reports that the servers are kept")
+    wait_until(lambda: "keeping 2 servers" in daemon.log.read_text(), 10, "the log reports that the servers are kept")
     daemon.stop()  # the restarted daemon restores the servers without the file
     daemon.start()
     daemon.wait_for({"10.0.0.1": 7, "10.0.0.3": 7})
@@ -126,7 +126,7 @@ def test_command_source_keeps_servers_when_the_command_fails(relevo: Callable[[s
     daemon.wait_for({"10.0.0.1": 7, "10.0.0.2": 7})
     replace(script, "#!/bin/sh\nexit 3\n")
     script.chmod(0o755)
-    wait_until(lambda: "exited with status 3; its 2 servers stay" in daemon.log.read_text(), 10, "the failure is logged")
+    wait_until(lambda: "exited with status 3; keeping 2 servers" in daemon.log.read_text(), 10, "the failure is logged")
     assert daemon.servers() == {"10.0.0.1": 7, "10.0.0.2": 7}
 
 
@@ -200,10 +200,10 @@ def test_dns_source_refreshes_after_the_ttl_and_survives_an_outage(relevo: Calla
     knot.reload("web 1 A 10.0.0.3")
     daemon.wait_for({"10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7}, 5)
     knot.stop()
-    wait_until(lambda: "its 3 servers stay" in daemon.log.read_text(), 40, "the DNS outage is logged")
+    wait_until(lambda: "keeping 3 servers" in daemon.log.read_text(), 40, "the DNS outage is logged")
     assert daemon.servers() == {"10.0.0.1": 7, "10.0.0.2": 7, "10.0.0.3": 7}
     knot.start()
-    wait_until(lambda: "answers again" in daemon.log.read_text(), 20, "the recovery is logged")
+    wait_until(lambda: "has recovered" in daemon.log.read_text(), 20, "the recovery is logged")
 
 
 def test_srv_records_set_weights_and_priorities(relevo: Callable[[str], Daemon], knot: Knot) -> None:
@@ -264,7 +264,7 @@ def test_etcd_source_follows_keys_and_survives_a_restart(relevo: Callable[[str],
     revision = int(etcd.call("kv/put", key="/web/d", value="10.0.0.4")["header"]["revision"])
     etcd.call("kv/compaction", revision=revision)
     etcd.stop()
-    wait_until(lambda: "servers stay" in daemon.log.read_text(), 10, "the etcd outage is logged")
+    wait_until(lambda: "; keeping " in daemon.log.read_text(), 10, "the etcd outage is logged")
     etcd.start()
     etcd.call("kv/put", key="/web/e", value="10.0.0.5")
     daemon.wait_for({"10.0.0.1": 0, "10.0.0.2": 7, "10.0.0.3": 7, "10.0.0.4": 7, "10.0.0.5": 7})

@@ -35,7 +35,7 @@ def states(cluster: Cluster, director: Host) -> dict[str, str]:
 @on("namespaces")
 def test_active_active_nodes_hold_one_vip_each_and_fail_over(stage_name: str) -> None:
     files = tuple(str(EXAMPLES / "active-active" / f"director-{n}.conf") for n in (1, 2))
-    stage = Loopback("as asked") if stage_name == "loopback" else Namespaces()
+    stage = Loopback("as requested") if stage_name == "loopback" else Namespaces()
     with build(stage, files, speed_up=1.0) as cluster:
         one, two = cluster.topology.directors
         cluster.start_servers()

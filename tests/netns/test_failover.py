@@ -26,14 +26,14 @@ def relevo(cluster: Cluster, director: Host, *words: str) -> subprocess.Complete
 def test_planned_failover_lasts_until_failback(cluster: Cluster) -> None:
     master, backup = cluster.topology.directors
     done = relevo(cluster, master, "failover", "VI_1")
-    assert (done.returncode, done.stdout) == (0, "VI_1 is handed over\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, "planned failover of VI_1 completed\n"), done.stderr
     assert state_of(cluster, backup) == "MASTER"
     assert state_of(cluster, master) == "BACKUP"
-    assert cluster.snapshot(master).director.instances[0].reason.startswith("handed over to ")
+    assert cluster.snapshot(master).director.instances[0].reason.startswith("planned failover to ")
     time.sleep(1.0)  # lower-priority adverts arrive during this time
     assert state_of(cluster, master) == "BACKUP"
     again = relevo(cluster, master, "failover", "VI_1")
-    assert (again.returncode, again.stderr) == (1, "relevo: VI_1 is not master here: ask the node that is\n")
+    assert (again.returncode, again.stderr) == (1, "relevo: VI_1 is not master on this node: run the command on the master\n")
     assert relevo(cluster, master, "failover", "--back", "VI_1").returncode == 0
     wait_for_state(cluster, master, "MASTER")
     wait_for_state(cluster, backup, "BACKUP")
@@ -45,11 +45,11 @@ def test_planned_failover_without_a_peer_changes_nothing(cluster: Cluster) -> No
     cluster.stop_director(backup)
     done = relevo(cluster, master, "failover", "VI_1")
     assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr == "relevo: no other node took VI_1 over within 3 s: it is still master here\n"
+    assert done.stderr == "relevo: no peer took over VI_1 within 3 s: this node is still master\n"
     assert state_of(cluster, master) == "MASTER"
     assert cluster.snapshot(master).director.instances[0].became_master == 1
     unknown = relevo(cluster, master, "failover", "VI_9")
-    assert unknown.stderr == "relevo: there is no vrrp_instance 'VI_9'; there is VI_1\n"
+    assert unknown.stderr == "relevo: unknown vrrp_instance 'VI_9'; available: VI_1\n"
 
 
 @on("namespaces")
@@ -58,7 +58,7 @@ def test_sync_status_shows_the_role_of_each_director(cluster: Cluster) -> None:
     if cluster.snapshot(master).balancer.plane == "proxy":
         done = relevo(cluster, master, "sync", "status")
         assert done.returncode == 1
-        assert "connections are not synchronised: the " in done.stderr
+        assert "connection sync is not running on the " in done.stderr
         return
     for director, role in ((master, "master"), (backup, "backup")):
         head = f"{role} on eth0, sync id 51, 224.0.0.81:8848\n"  # the role follows the director's state

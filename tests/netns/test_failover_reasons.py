@@ -85,15 +85,15 @@ def frozen_and_back(cluster: Cluster) -> None:
 
 FULL = pytest.mark.full
 WAYS = [
-    pytest.param(handed_over, True, "gave it up: handed over by anna"),
-    pytest.param(crashed, False, "s: its host does not answer either", marks=FULL),
-    pytest.param(all_killed, False, "s: its host answers: its daemon died", marks=FULL),
-    pytest.param(stopped, False, "gave it up: it was handed over or is in FAULT, or its daemon has stopped or died", marks=FULL),
-    pytest.param(stopped, True, "gave it up: stopped by the signal SIGTERM", marks=FULL),
-    pytest.param(supervisor_killed, True, "gave it up: its daemon was killed, or crashed", marks=FULL),
-    pytest.param(crashed_and_back, True, "s: its daemon was killed, or crashed", marks=FULL),
-    pytest.param(unplugged_and_back, True, "s: it went into FAULT: interface eth0 is down", marks=FULL),
-    pytest.param(frozen_and_back, True, "s: it is back, and its daemon never ended", marks=FULL),
+    pytest.param(handed_over, True, "stepped down: planned failover requested by anna"),
+    pytest.param(crashed, False, "s: its host is also unreachable", marks=FULL),
+    pytest.param(all_killed, False, "s: its host is reachable (daemon crashed", marks=FULL),
+    pytest.param(stopped, False, "stepped down: planned failover, FAULT state, or its daemon stopped or crashed", marks=FULL),
+    pytest.param(stopped, True, "stepped down: stopped by signal SIGTERM", marks=FULL),
+    pytest.param(supervisor_killed, True, "stepped down: its daemon crashed or was killed", marks=FULL),
+    pytest.param(crashed_and_back, True, "s: its daemon crashed or was killed", marks=FULL),
+    pytest.param(unplugged_and_back, True, "s: it entered FAULT state: interface eth0 is down", marks=FULL),
+    pytest.param(frozen_and_back, True, "s: it is reachable again and did not restart", marks=FULL),
 ]
 
 
@@ -107,7 +107,7 @@ def test_new_master_reports_the_takeover_reason(
     wait_until(lambda: words in str(cluster.snapshot(backup).director.instances[0].took_over), 15, words)
     for command in (("status",), ("explain", "VI_1"), ("events", "VI_1")):
         assert words in relevo(cluster, 1, *command)
-    if words.startswith("gave it up"):  # the other reasons are determined after the email is sent
+    if words.startswith("stepped down"):  # the other reasons are determined after the email is sent
         wait_until(lambda: any(words in str(mail) for mail in cluster.inbox(backup)), 10, "the email has the reason")
 
     cluster.stop_director(backup)

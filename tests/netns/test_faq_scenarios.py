@@ -36,29 +36,29 @@ class Question(NamedTuple):
 
 
 QUESTIONS = (
-    Question("Which server will a new client get?", f"trace 198.51.100.7 {WEB}:80", "the choice of wrr: each in turn, by weight"),
-    Question("Why is it not round robin?", f"trace CLIENT {WEB}:80", "persistence: the client was there before"),
+    Question("Which server will a new client get?", f"trace 198.51.100.7 {WEB}:80", "selected by wrr (weighted round robin)"),
+    Question("Why is it not round robin?", f"trace CLIENT {WEB}:80", "persistence: the client stays on this server"),
     Question("Why does this port not answer?", f"trace 198.51.100.7 {WEB}:443", "no virtual server has this address and port"),
     Question(
         "Why does this node not answer?",
         f"trace 198.51.100.7 {WEB}:80",
-        "the address is not on this node: VI_1 is BACKUP",
+        "the VIP is not on this node: VI_1 is BACKUP",
         on_backup=True,
     ),
-    Question("When would it take over?", "explain VI_1", "If the master falls silent, it takes over", on_backup=True),
+    Question("When would it take over?", "explain VI_1", "If the master stops advertising, this node takes over", on_backup=True),
     Question("Who drained this server?", "explain 192.168.6.5", "Drained by anna", lambda story: story.drain()),
     Question("Why is it out of the pool?", "explain 192.168.6.4", "TCP_CHECK", lambda story: story.stop_servers(1)),
     Question(
         "Why do clients see the sorry server?",
         f"explain {WEB}:80",
-        "The sorry server answers.",
+        "The sorry server receives the traffic.",
         lambda story: story.stop_servers(2),
     ),
     Question("What happened last night?", "events --kind server", "DOWN"),
     Question(
-        "Why does the first node not take the address again?",
+        "Why does the first node not take the VIP back?",
         "explain VI_1",
-        "It does not take over, because it was handed over",
+        "It does not preempt because of a planned failover",
         lambda story: story.hand_over(),
     ),
 )

@@ -52,7 +52,7 @@ def states(cluster: Cluster, host: Host) -> set[str]:
 
 def make(tracked: str) -> Cluster:
     hosts = [Host("director-1", "127.0.6.251"), Host("director-2", "127.0.6.252")]
-    cluster = Cluster(Topology(IPv4Network("127.0.6.0/24"), hosts, [], Host("client", "127.0.6.250")), Loopback("as asked"))
+    cluster = Cluster(Topology(IPv4Network("127.0.6.0/24"), hosts, [], Host("client", "127.0.6.250")), Loopback("as requested"))
     for host, peer, priority, track in zip(hosts, reversed(hosts), (150, 100), (tracked, "lo"), strict=True):
         text = CONF.format(own=host.address, peer=peer.address, priority=priority, tracked=track)
         host.file = str(cluster.folder / f"{host.name}.in")

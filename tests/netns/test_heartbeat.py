@@ -31,16 +31,16 @@ def test_heartbeats_detect_a_killed_daemon_and_the_recording_replays_it(tmp_path
         subprocess.run(relevo("record", str(tmp_path / "b"), "--run-dir", f"{rig.folder}/b.run"), check=True, timeout=60)
     _, state, reason = replayed(tmp_path / "b")[-1]
     assert state == "MASTER"
-    assert float(reason.split("silent for ")[1].split()[0]) < 2  # adverts alone take 3.6 s
+    assert float(reason.split("timed out after ")[1].split()[0]) < 2  # adverts alone take 3.6 s
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(("match", "said"), [(VRRP, "has adverts that do not arrive"), ("udp dport 8850", "beats fail")])
-def test_blocked_adverts_or_heartbeats_are_reported_without_failover(match, said):
+@pytest.mark.parametrize(("match", "expected"), [(VRRP, "is losing VRRP adverts"), ("udp dport 8850", "heartbeats are failing")])
+def test_blocked_adverts_or_heartbeats_are_reported_without_failover(match, expected):
     with Rig("relevo") as rig:
         rig.settle(0.5)
         with rig.dropping("b", match):
-            wait_until(lambda: all(said in rig.said(name) for name in "ab"), 20, f"both nodes report: {said}")
+            wait_until(lambda: all(expected in rig.said(name) for name in "ab"), 20, f"both nodes report: {expected}")
         wait_until(lambda: all("all is well" in rig.said(name) for name in "ab"), 20, "both nodes recover")
         assert rig.takeovers() == 0
 
@@ -80,7 +80,7 @@ def test_vip_lifetime_is_renewed_and_removed_when_a_reload_ends_the_yield_policy
         rig.daemons["a"].send_signal(signal.SIGHUP)
         wait_until(lasts, 10, "the VIP has no lifetime")
         assert rig.holders() == "a"
-        assert "putting it back" not in (rig.folder / "a.log").read_text()
+        assert "adding it again" not in (rig.folder / "a.log").read_text()
 
 
 @pytest.mark.full
@@ -91,7 +91,7 @@ def test_fence_script_receives_the_lost_master_and_takeover_waits_for_its_succes
     with Rig("relevo", more=f"fence_script {script} root") as rig:
         rig.settle(0.5)
         with rig.unplugged("a"):
-            wait_until(lambda: "is lost and not fenced" in rig.said("b"), 10, "b reports that the script fails")
+            wait_until(lambda: "is unreachable and has not been fenced" in rig.said("b"), 10, "b reports that the script fails")
             assert (rig.watch(4).two_s, rig.takeovers()) == (0, 0)
             (tmp_path / "works").touch()
             wait_until(lambda: rig.takeovers() == 1, 15, "b takes over")

@@ -44,7 +44,7 @@ def test_bypassed_rules_are_reported_by_check_doctor_status_and_log(folder: Path
     log = (folder / "log").open("w+")
     daemon(folder, CONF.format(plane=plane), stderr=log)
     wait_until(lambda: relevo(folder, "status").returncode == 0, 20, "the daemon responds")
-    wait_until(lambda: "not here" in relevo(folder, "status").stdout, 10, "status shows the data plane")
+    wait_until(lambda: "unavailable on this host" in relevo(folder, "status").stdout, 10, "status shows the data plane")
     checked = subprocess.run(
         [sys.executable, "-m", "relevo", "check", str(folder / "conf")],
         capture_output=True,

@@ -123,7 +123,7 @@ def test_drill_passes_when_directors_are_also_real_servers() -> None:
     assert [(name, measured) for name, (passed, measured) in outcomes.items() if not passed] == []
     assert process.returncode == 0, errors
     assert "3 directors" in outcomes["start the servers and the directors"][1]
-    assert "director-1 100, director-2 100, director-3 100" in outcomes["web: 300 requests by weight"][1]
+    assert "director-1 100, director-2 100, director-3 100" in outcomes["web: balance 300 requests by weight"][1]
 
 
 @pytest.mark.full
@@ -136,7 +136,7 @@ def test_drill_passes_with_bgp_ecmp() -> None:
     out, errors = process.communicate(timeout=240)
     outcomes = {each["step"]: (each["passed"], each["measured"]) for each in json.loads(out)}
     assert [(name, measured) for name, (passed, measured) in outcomes.items() if not passed] == [], errors
-    assert {"a director dies", "it returns", "another is drained"} <= outcomes.keys()
+    assert {"crash a director", "reboot the crashed director", "drain another director (relevo failover bgp)"} <= outcomes.keys()
 
 
 def test_drill_with_one_mail_server_runs_no_scripts_or_webhooks(tmp_path: Path) -> None:
@@ -149,10 +149,8 @@ def test_drill_with_one_mail_server_runs_no_scripts_or_webhooks(tmp_path: Path) 
         out, errors = process.communicate(timeout=240)
         assert not select.select([chat], [], [], 0)[0], "the webhook was called"
     assert process.returncode == 0, errors
-    assert {step["step"]: step["measured"] for step in json.loads(out)}["every mail arrived, once and in order"].startswith(
-        "5 mails"
-    )
-    assert "Left out, so that nothing reaches beyond the lab: quorum_down, webhook." in errors
+    assert {step["step"]: step["measured"] for step in json.loads(out)}["check the email alerts"].startswith("5 emails received")
+    assert "Keywords ignored to keep the lab isolated: quorum_down, webhook." in errors
     assert not (tmp_path / "ran").exists()
 
 

@@ -110,7 +110,11 @@ def folder() -> Iterator[Path]:
 def test_every_command_accepts_the_names_in_any_output(folder: Path) -> None:
     def run(command, *words):
         done = CliRunner().invoke(command, [*words, "--run-dir", str(folder / "run")])
-        understood = isinstance(done.exception, SystemExit | None) and done.exit_code != 2 and "nothing that" not in done.output
+        understood = (
+            isinstance(done.exception, SystemExit | None)
+            and done.exit_code != 2
+            and "no instance or server is named" not in done.output
+        )
         return done.output if understood else ""
 
     servers = ",".join(real.split()[0] for _, real in SERVICES.values())

@@ -166,7 +166,7 @@ def row(scene: Scene, situation: Situation) -> tuple[object, ...]:
         wait_until(lambda: kind in measured(scene), 10, "the metric reports the problem")
     said = next((problem for problem in problems(scene) if problem.kind is kind), None)
     assert (said is None) == (kind is None)
-    head = f"{said.level.upper()} {said.subject} {said.kind.sentence}" if said else "ll is well"
+    head = f"{said.level.upper()} {said.label} {said.kind.sentence}" if said else "ll is well"
     command = scene.relevo("status", "--problems")
     status, health = get(scene, f"{HERE}/api/v1/health")
     level = json.loads(health)["level"]

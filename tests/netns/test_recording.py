@@ -70,11 +70,11 @@ def test_replay_reproduces_a_master_crash_and_a_server_failure_on_both_nodes(art
         # Ignore the cause that is appended after a takeover: it is not a state machine decision.
         decided = {(name, state, reason.partition(" s: ")[0]) for name, state, reason in told[director.name]}
         assert {(name, state, reason.partition(" s: ")[0]) for name, state, reason in events(cluster, director)} <= decided
-    instances = [(state, reason.partition(" for ")[0]) for name, state, reason in told[backup.name] if name == "VI_1"]
+    instances = [(state, reason.partition(" after ")[0]) for name, state, reason in told[backup.name] if name == "VI_1"]
     assert instances == [
         ("BACKUP", "started"),
-        ("MASTER", f"master {master.address} was silent"),
-        ("BACKUP", f"{master.address} has priority 150"),
+        ("MASTER", f"master {master.address} timed out"),
+        ("BACKUP", f"preempted by {master.address} (priority 150)"),
     ]
 
 

@@ -60,7 +60,7 @@ def test_invalid_configuration_is_rejected_logged_and_changes_nothing(cluster: C
     reload(cluster, edit)
     after = cluster.snapshot(master)
     assert after.reload_error
-    wait_for_log(cluster, master, "reload refused, nothing changed")
+    wait_for_log(cluster, master, "reload rejected, configuration unchanged")
     assert len(web(cluster).servers) == servers
     assert state_of(cluster, master) == "MASTER"
 

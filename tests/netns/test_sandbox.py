@@ -144,4 +144,4 @@ def test_escape_attempts_fail_when_started_unprivileged(folder: Path) -> None:
         pytest.skip("only root can read this Python installation")
     log = intruded(folder, "proxy", {"director", "balancer", "mail", "compiler", "proxy"}, user)
     assert achieved(log) == []
-    assert "workers keep this user, which is not root" in log
+    assert "worker processes run as the daemon's user, because it is not root" in log

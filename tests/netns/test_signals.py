@@ -41,6 +41,6 @@ def test_clear_statistics_signal_and_signals_to_workers_stop_no_process(cluster:
     for worker in before.workers:
         for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGRTMIN + 2, signal.SIGHUP):
             os.kill(worker.pid, number)
-    wait_until(lambda: "counters only grow" in cluster.log_text(director), 10.0, "the ignored signal is logged")
+    wait_until(lambda: "counters cannot be reset" in cluster.log_text(director), 10.0, "the ignored signal is logged")
     after = cluster.snapshot(director)
     assert [(w.role, w.pid) for w in after.workers] == [(w.role, w.pid) for w in before.workers]

@@ -43,13 +43,13 @@ def test_instance_waits_for_its_key_and_then_accepts_its_peer(pair: Pair, key: P
     high, low = pair.nodes
     pair.start(high)
     wait_for_log(pair.cluster, high.host, f"cannot read {key}")
-    wait_for_log(pair.cluster, high.host, "key 1 of auth_hmac cannot be read from its file")
+    wait_for_log(pair.cluster, high.host, "cannot read auth_hmac key 1 from its file")
     write(key, "hex:" + "5a" * 32)
     reload(pair, high)
     pair.wait_for_master(high)
     key.chmod(0o644)  # insecure permissions must not interrupt service
     reload(pair, high)
-    wait_for_log(pair.cluster, high.host, f"{key}: others may read the key; the former key is used")
+    wait_for_log(pair.cluster, high.host, f"{key}: the key is accessible to other users; the previous key stays in use")
     key.chmod(0o600)
     assert pair.has_address(high)
     pair.start(low)

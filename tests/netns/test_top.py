@@ -69,22 +69,24 @@ def test_top_shows_a_thousand_servers_and_keeps_the_last_state_when_the_daemon_d
     terminal = Terminal(tmp_path / "tmux", command)
     try:
         # Until all checks have run, rows are reordered, and a prompt is repeated because the remaining capacity changes.
-        wait_until(lambda: terminal.shows(f"{SERVERS} of {SERVERS} servers fail"), 60, "every server has been checked")
+        wait_until(lambda: terminal.shows(f"{SERVERS} of {SERVERS} servers down"), 60, "every server has been checked")
         wait_until(lambda: terminal.shows("127.0.0.1:9 "), 10, "the servers are shown")
         terminal.press("End")
         wait_until(lambda: terminal.shows("127.0.3.250:9"), 10, "the last server is shown")
         terminal.press("Enter")
-        wait_until(lambda: terminal.shows("TCP_CHECK 127.0.3.250:9 fails"), 30, "the reason is shown")
+        wait_until(lambda: terminal.shows("TCP_CHECK 127.0.3.250:9 failed"), 30, "the reason is shown")
         terminal.press("Enter", "/", "2.17", "Enter")
         wait_until(lambda: terminal.shows("127.0.2.17:9") and not terminal.shows("127.0.0.1:9 "), 10, "the search filters")
         terminal.press("d")
-        wait_until(lambda: terminal.shows("no new connections?"), 10, "the confirmation prompt is shown")
+        wait_until(lambda: terminal.shows("(no new connections)?"), 10, "the confirmation prompt is shown")
         terminal.press("y")
         wait_until(lambda: terminal.shows("drained by"), 10, "the override is shown")
         terminal.press("u", "y")
         wait_until(lambda: terminal.shows(":9: ready") and not terminal.shows("drained by"), 10, "the override is cleared")
         daemon.kill()
-        wait_until(lambda: terminal.shows("what follows is old") and terminal.shows("127.0.2.17:9"), 15, "stale data is marked")
+        wait_until(
+            lambda: terminal.shows("the data below is stale") and terminal.shows("127.0.2.17:9"), 15, "stale data is marked"
+        )
         terminal.press("q")
         wait_until(lambda: not (tmp_path / "tmux").exists() or not alive(terminal), 10, "relevo top exits")
     finally:

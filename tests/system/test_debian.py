@@ -83,7 +83,7 @@ def test_service_runs_unprivileged_and_keeps_connections_across_reload_and_upgra
     booted.run("systemctl reload relevo")  # the file has a warning
     assert "Reloaded the configuration" in booted.run("journalctl -u relevo")
     booted.run("echo > /etc/keepalived/keepalived.conf")
-    assert "nothing changed" in booted.run("! systemctl reload relevo && journalctl -u relevo -n 20")
+    assert "configuration unchanged" in booted.run("! systemctl reload relevo && journalctl -u relevo -n 20")
     booted.run("cp /root/conf /etc/keepalived/keepalived.conf")
     before = booted.run("systemctl show -p MainPID relevo")
     booted.run("dpkg -i /root/next.deb")

@@ -130,7 +130,7 @@ def test_migration_from_keepalived_upgrade_and_migration_back(pair: Pair) -> Non
     pair.begin()
 
     assert step("Relevo is installed", "dpkg -i /root/relevo.deb") == 0
-    assert "keepalived runs with this file" in run("relevo check")
+    assert "keepalived is running with this file" in run("relevo check")
     assert step("the backup is replaced", "systemctl stop peer", f"{PEER} {RELEVO}") == 0
     step("the master is replaced", "systemctl disable --now keepalived", "systemctl enable --now relevo-keepalived")
     assert run("pgrep -xc keepalived --ns 1 --nslist net").strip() == "2", "monitoring counts these processes"

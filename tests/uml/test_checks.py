@@ -20,8 +20,8 @@ def test_misbehaving_servers_get_the_same_check_status_as_with_keepalived_except
 @pytest.mark.full
 @pytest.mark.uml(
     *PYTEST,
-    "tests/interop/test_real_servers.py::test_keepalived_passes_and_fails_the_same_checks",
-    "tests/interop/test_scripts_vs_keepalived.py::test_scripts_of_virtual_servers",
+    "tests/interop/test_real_servers.py::test_check_results_match_keepalived",
+    "tests/interop/test_scripts_vs_keepalived.py::test_virtual_server_scripts_get_the_same_environment_as_in_keepalived",
 )
 def test_real_servers_and_scripts_behave_as_with_keepalived(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-12_000:]

@@ -21,7 +21,7 @@ FILES = ("examples/two-node-nat/master.conf", "examples/two-node-nat/backup.conf
 def test_ipvs_data_plane_passes_conformance_faq_and_ipvsadm_tests(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
-    assert "has no IPVS" not in ran.output, "nothing was tested"
+    assert "does not support IPVS" not in ran.output, "nothing was tested"
 
 
 @pytest.mark.full
@@ -37,7 +37,7 @@ def test_ipvs_host_warnings_appear_in_check_doctor_status_and_log(ran: Ran) -> N
 def test_transfers_survive_failover_between_data_planes_and_keepalived(ran: Ran) -> None:
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
-    assert "has no IPVS" not in ran.output, "most tests were skipped"
+    assert "does not support IPVS" not in ran.output, "most tests were skipped"
 
 
 @pytest.mark.full

@@ -26,5 +26,5 @@ def test_ebpf_and_conformance_tests_pass(ran: Ran) -> None:
     """None of the tests may be skipped because the data plane is unavailable."""
     assert ran.status == 0, ran.output[-6000:]
     assert " passed" in ran.output
-    assert "no eBPF plane" not in ran.output, ran.output[-6000:]
+    assert "no eBPF data plane" not in ran.output, ran.output[-6000:]
     assert "no network namespaces" not in ran.output, ran.output[-6000:]
