@@ -45,7 +45,7 @@ def test_ipv4_vip_conflict_is_logged_and_the_vip_is_defended(article: Article) -
             return neighbour(cluster) == FORGED.hex(":")
 
         wait_until(forged, 10, "the client caches the forged MAC address")
-    wait_for_log(cluster, master, f"(VI_1) {FORGED.hex(':')} is also using {ADDRESS}")
+    wait_for_log(cluster, master, f"(VI_1) host {FORGED.hex(':')} also uses VIP {ADDRESS}")
     wait_until(lambda: neighbour(cluster) == owner, 20, "the client sends to the master again")
     assert client.who(web(cluster))
     assert (state_of(cluster, master), state_of(cluster, backup)) == ("MASTER", "BACKUP")
@@ -75,7 +75,7 @@ def test_ipv6_vip_conflict_is_logged_and_the_vip_is_defended() -> None:
                 return neighbour(cluster, address) == FORGED.hex(":")
 
             wait_until(forged, 10, "the client caches the forged MAC address")
-        wait_for_log(cluster, high.host, f"(VI_1) {FORGED.hex(':')} is also using {address}")
+        wait_for_log(cluster, high.host, f"(VI_1) host {FORGED.hex(':')} also uses VIP {address}")
         wait_until(lambda: neighbour(cluster, address) == owner, 20, "the client sends to the master again")
     finally:
         pair.close()
