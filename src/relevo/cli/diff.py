@@ -6,6 +6,7 @@ import sys
 
 import click
 
+from relevo.cli.keyword_names import difference_in_keywords
 from relevo.cli.load_config import compiled_or_exit
 from relevo.cli.options import PATH, config_id_option
 from relevo.cli.output import echo, json_of
@@ -34,5 +35,5 @@ def diff(old_file: str, new_file: str, as_json: bool, config_id: str | None) -> 
         echo(json_of(different))
     else:
         for difference in different:
-            echo(str(difference))
+            echo(str(difference_in_keywords(difference)))
     sys.exit(STATUS_DIFFERENT if different else 0)

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Sequence
 
 import click
 
 from relevo.api.client import ask_daemon
 from relevo.api.schema import Plan, ReloadPlan
+from relevo.cli.keyword_names import consequence_in_keywords, difference_in_keywords, step_in_keywords
 from relevo.cli.options import PATH, RenamedOption, run_dir_option
 from relevo.cli.output import echo, json_of
 from relevo.errors import ControlError
-from relevo.model.plan import Certainty
+from relevo.model.plan import Certainty, Step
+from relevo.observe.config_diff import Difference
 from relevo.observe.plan_text import HEADINGS, counted, line_of, subjects_of
 
 
@@ -30,9 +33,9 @@ from relevo.observe.plan_text import HEADINGS, counted, line_of, subjects_of
 def plan(file: str, rollback: bool, as_json: bool, run_dir: str | None) -> None:
     """Preview a reload and its impact on clients (dry run).
 
-    FILE defaults to the running daemon's configuration file. The output lists the file's errors and warnings, the changed
-    settings (as in relevo diff), the operations in order, and their impact on clients. Nothing is changed. Each new or changed
-    health check is run once, but no script is run.
+    FILE defaults to the running daemon's configuration file. The first line gives the number of changes and the overall client
+    impact. It is followed by the file's errors and warnings, the changed settings (as in relevo diff), the operations in order,
+    and the impact of each change. Nothing is changed. Each new or changed health check is run once, but no script is run.
 
     Exit 0 if the reload would succeed, and 1 if it would be rejected or no daemon is running.
     """
@@ -55,35 +58,51 @@ def keeps_no_former() -> ControlError:
     return ControlError(message, hint="nothing was changed; restart the daemon to upgrade it")
 
 
+def print_paragraphs(*paragraphs: list[str]) -> None:
+    """Print the non-empty paragraphs, separated by blank lines."""
+    if any(paragraphs):
+        echo("\n\n".join("\n".join(lines) for lines in paragraphs if lines))
+
+
+def change_paragraphs(changes: Sequence[Difference], steps: Sequence[Step]) -> tuple[list[str], list[str]]:
+    """Format the changed settings and the operations of a reload, using configuration keywords."""
+    return [str(difference_in_keywords(change)) for change in changes], [line_of(step_in_keywords(step)) for step in steps]
+
+
+def summary(changes: Sequence[Difference], steps: Sequence[Step], impact: str, findings: Sequence[str]) -> str:
+    """Return the first line of the output: the size of a reload, its client impact, and whether the file has issues."""
+    issues = f" The file has {counted(len(findings), 'issue')}." if findings else ""
+    return f"{counted(len(changes), 'change')}, {counted(len(steps), 'operation')}. {impact}.{issues}"
+
+
 def _show(reload: ReloadPlan) -> None:
+    if reload.refused:
+        echo(f"relevo: the reload would be rejected: {reload.refused}", err=True)
+    else:
+        echo(summary(reload.changes, reload.steps, _impact(reload), reload.findings), err=True)
     for finding in reload.findings:
         echo(finding, err=True)
     if reload.refused:
-        echo(f"relevo: the reload would be rejected: {reload.refused}", err=True)
         return
-    paragraphs = [[str(change) for change in reload.changes], [line_of(step) for step in reload.steps]]
+    consequences = [consequence_in_keywords(consequence) for consequence in reload.consequences or ()]
+    impacts = []
     for certainty, heading in HEADINGS.items():
-        consequences = [consequence for consequence in reload.consequences or () if consequence.certainty is certainty]
-        if consequences:
-            paragraphs.append(
-                [f"{heading}:", *(f"  {subjects_of(consequence)}: {consequence.why}" for consequence in consequences)]
-            )
-    if any(paragraphs):
-        echo("\n\n".join("\n".join(lines) for lines in paragraphs if lines))
+        if lines := [f"  {subjects_of(each)}: {each.why}" for each in consequences if each.certainty is certainty]:
+            impacts.append([f"{heading}:", *lines])
+    print_paragraphs(*change_paragraphs(reload.changes, reload.steps), *impacts)
     for problem in reload.problems:
         echo(f"relevo: {problem}", err=True)
-    changes, operations = counted(len(reload.changes), "change"), counted(len(reload.steps), "operation")
-    findings = f"; the file has {counted(len(reload.findings), 'finding')}" if reload.findings else ""
-    echo(f"{changes}, {operations}{verdict(reload)}{findings}", err=True)
 
 
-def verdict(reload: ReloadPlan) -> str:
-    """Return the end of the last line. It calls a reload harmless only if every change is known to be so."""
-    certainties = {consequence.certainty for consequence in reload.consequences or ()}
-    if Certainty.HAPPENS in certainties or any(step.breaks for step in reload.steps):
-        return ": clients notice it"
+def _impact(reload: ReloadPlan) -> str:
+    """Summarise the client impact. A reload is called harmless only if every change is known to be harmless."""
+    consequences = reload.consequences or ()
+    if any(each.certainty is Certainty.HAPPENS for each in consequences) or any(step.breaks for step in reload.steps):
+        return "Clients will be affected"
     if reload.consequences is None:
-        return ": a daemon of a former release does not know whether clients notice it"
-    if Certainty.NOT_KNOWN in certainties or reload.problems:
-        return ": not known whether clients notice it"
-    return ", none of which clients notice"
+        return "Client impact unknown: the daemon is an older release"
+    if reload.problems:
+        return "Client impact unknown: the plan is incomplete"
+    if unknown := {subject for each in consequences if each.certainty is Certainty.NOT_KNOWN for subject in each.subjects}:
+        return f"Client impact unknown for {counted(len(unknown), 'item')}"
+    return "No client impact"

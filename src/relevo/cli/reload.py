@@ -10,9 +10,9 @@ from relevo.api import schema
 from relevo.api.client import ask_daemon
 from relevo.cli.options import RenamedOption, run_dir_option
 from relevo.cli.output import echo, json_of
-from relevo.cli.plan import keeps_no_former
+from relevo.cli.plan import change_paragraphs, keeps_no_former, print_paragraphs, summary
 from relevo.errors import ControlError
-from relevo.observe.plan_text import line_of
+from relevo.observe.plan_text import counted
 
 
 @click.command()
@@ -24,8 +24,8 @@ from relevo.observe.plan_text import line_of
 def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
     """Reload the configuration file, or roll back the last reload.
 
-    Print the file's errors and warnings, the changed settings and the operations that were applied. If the file has a fatal
-    error, the daemon rejects it and changes nothing, and the command exits 1. Use relevo plan for a dry run.
+    Print a summary, the file's errors and warnings, the changed settings and the operations that were applied. If the file has a
+    fatal error, the daemon rejects it and changes nothing, and the command exits 1. Use relevo plan for a dry run.
 
     --rollback does not change the file. Fix the file before the next reload or restart, which reads it again.
     """
@@ -42,21 +42,27 @@ def reload(rollback: bool, as_json: bool, run_dir: str | None) -> None:
 
 
 def _show(reloaded: schema.Reloaded) -> None:
+    echo(_summary(reloaded), err=True)
     for finding in reloaded.findings:
         echo(finding, err=True)
-    for change in reloaded.changes or ():
-        echo(str(change))
-    if reloaded.changes and reloaded.steps:
-        echo()
-    for step in reloaded.steps:
-        echo(line_of(step))
-    if reloaded.changes is None:
-        echo("reloaded; the daemon is an older release and reports neither warnings nor changed settings", err=True)
-    elif not (reloaded.changes or reloaded.steps or reloaded.problems):
-        echo("nothing to do", err=True)
+    print_paragraphs(*change_paragraphs(reloaded.changes or (), reloaded.steps))
     for problem in reloaded.problems:
         echo(f"relevo: {problem}", err=True)
     if (back := reloaded.went_back) is not None:
         since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(back.used_at))
         echo(f"Rolled back to the configuration of {since}; a copy is in {back.copy}", err=True)
         echo(f"{back.file} was not changed: fix it before the next reload or restart, which reads it again", err=True)
+
+
+def _summary(reloaded: schema.Reloaded) -> str:
+    """Return the first line. Unlike a plan, the reply to a reload has the client impact of its operations only."""
+    if reloaded.changes is None:
+        return "reloaded; the daemon is an older release and reports neither warnings nor changed settings"
+    if not (reloaded.changes or reloaded.steps or reloaded.problems):
+        return "nothing to do"
+    if disruptive := sum(bool(step.breaks) for step in reloaded.steps):
+        impact = f"{counted(disruptive, 'operation')} disrupted clients"
+    else:
+        impact = "Client impact unknown" if reloaded.problems else "No disruptive operations"
+    result = f"Reloaded with {counted(len(reloaded.problems), 'error')}" if reloaded.problems else "Reloaded"
+    return f"{result}: {summary(reloaded.changes, reloaded.steps, impact, reloaded.findings)}"

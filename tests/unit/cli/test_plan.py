@@ -30,38 +30,53 @@ def knowing(*certainties, **more):
     return schema.ReloadPlan(changes=[CHANGE], consequences=consequences, **more)
 
 
+DISRUPTIVE = Step(Do.DELETE_SERVER, "s", "", "5 connections")
+
+
 @pytest.mark.parametrize(
-    ("planned", "ends"),
+    ("planned", "expected"),
     [
-        (knowing(Certainty.HARMLESS), "none of which clients notice"),
-        (knowing(Certainty.HARMLESS, Certainty.NOT_KNOWN), "not known whether clients notice it"),
-        (knowing(Certainty.HARMLESS, problems=["the balancer died"]), "not known whether clients notice it"),
-        (knowing(Certainty.HAPPENS, Certainty.NOT_KNOWN), ": clients notice it"),
-        (knowing(steps=[Step(Do.DELETE_SERVER, "s", "", "5 connections")]), ": clients notice it"),
-        (schema.ReloadPlan(changes=[CHANGE]), "former release does not know whether clients notice it"),
+        (knowing(Certainty.HARMLESS), "0 operations. No client impact."),
+        (knowing(Certainty.HARMLESS, Certainty.NOT_KNOWN), "0 operations. Client impact unknown for 5 items."),
+        (knowing(Certainty.HARMLESS, problems=["a crash"]), "0 operations. Client impact unknown: the plan is incomplete."),
+        (knowing(Certainty.HAPPENS, Certainty.NOT_KNOWN), "0 operations. Clients will be affected."),
+        (knowing(steps=[DISRUPTIVE]), "1 operation. Clients will be affected."),
+        (schema.ReloadPlan(changes=[CHANGE]), "0 operations. Client impact unknown: the daemon is an older release."),
     ],
 )
-def test_the_last_line_promises_only_what_is_known(monkeypatch, planned, ends):
-    assert run(monkeypatch, plan, planned).output.endswith(f"{ends}\n")
+def test_first_line_of_a_plan_has_the_counts_and_only_the_known_impact(monkeypatch, planned, expected):
+    assert run(monkeypatch, plan, planned).output.splitlines()[0] == f"1 change, {expected}"
 
 
-def test_findings_come_first_also_of_a_file_that_is_refused(monkeypatch):
+def test_diagnostics_follow_the_result_even_if_the_file_is_rejected(monkeypatch):
     lines = run(monkeypatch, plan, knowing(Certainty.NOT_KNOWN, findings=["f:3: error: x"])).output.splitlines()
-    assert (lines[0], lines[-1].endswith("the file has 1 finding")) == ("f:3: error: x", True)
-    assert lines[3:5] == ["Impact unknown:", "  a, b, c and 2 more: the client impact cannot be predicted"]
+    assert (lines[0].endswith("The file has 1 issue."), lines[1]) == (True, "f:3: error: x")
+    assert lines[4:] == ["Impact unknown:", "  a, b, c and 2 more: the client impact cannot be predicted"]
     refused = run(monkeypatch, plan, schema.ReloadPlan(refused="no", findings=["f:3: error: x"]))
-    assert (refused.exit_code, refused.output.splitlines()[0]) == (1, "f:3: error: x")
+    assert (refused.exit_code, refused.output) == (1, "relevo: the reload would be rejected: no\nf:3: error: x\n")
 
 
 @pytest.mark.parametrize(
     ("reloaded", "expected"),
     [
         (schema.Reloaded(changes=[]), "nothing to do"),
-        (schema.Reloaded(changes=[CHANGE], findings=["f:3: error: x"]), "f:3: error: x\n~ global_defs router_id: a → b"),
+        (
+            schema.Reloaded(changes=[CHANGE], findings=["f:3: error: x"]),
+            "Reloaded: 1 change, 0 operations. No disruptive operations. The file has 1 issue.\n"
+            "f:3: error: x\n~ global_defs router_id: a → b",
+        ),
+        (
+            schema.Reloaded(changes=[], steps=[DISRUPTIVE]),
+            "Reloaded: 0 changes, 1 operation. 1 operation disrupted clients.\ndelete server s (5 connections)",
+        ),
+        (
+            schema.Reloaded(changes=[], problems=["a crash"]),
+            "Reloaded with 1 error: 0 changes, 0 operations. Client impact unknown.\nrelevo: a crash",
+        ),
         (schema.Reloaded(), "reloaded; the daemon is an older release and reports neither warnings nor changed settings"),
     ],
 )
-def test_reload_prints_nothing_to_do_only_without_changes(monkeypatch, reloaded, expected):
+def test_reload_prints_its_result_first(monkeypatch, reloaded, expected):
     assert run(monkeypatch, reload, reloaded).output == f"{expected}\n"
 
 

@@ -26,12 +26,26 @@ def test_plan_changes_nothing_and_matches_the_reload(running: Running, served_po
     assert meaning.startswith("Client impact:") and SECOND in meaning
     assert json.loads(running.relevo("plan", "-j").out)["steps"] == []
     Path("next").replace(running.file)
-    assert running.relevo("reload") == (0, f"{changes}\n\n{operations}\n", "")
+    summary = f"Reloaded: {planned.err.partition('.')[0]}. No disruptive operations.\n"
+    assert running.relevo("reload") == (0, f"{changes}\n\n{operations}\n", summary)
     assert json.loads(running.relevo("reload", "-j").out)["steps"] == []
     running.file.unlink()
     for command in ("plan", "reload"):
         refused = running.relevo(command)
         assert (refused.status, refused.out, str(running.file) in refused.err) == (1, "", True)
+
+
+def test_plan_and_reload_print_keywords_and_json_keeps_field_names(running: Running, served_port: int) -> None:
+    running.reload(text := service(served_port, FIRST))
+    running.shows(lambda snapshot: snapshot.balancer.services[0].up)
+    running.file.write_text(
+        text.replace("delay_loop 0.05", "delay_loop 0.07").replace("TCP_CHECK {", "uthreshold 8\nTCP_CHECK {")
+    )
+    as_json = running.relevo("plan", "-j").out
+    for printed in running.relevo("plan").out, running.relevo("reload").out:
+        for field, keyword in ("delay_loop_s", "delay_loop"), ("upper_threshold", "uthreshold"):
+            assert (f" {keyword}: " in printed, f": {keyword} " in printed) == (True, True), printed
+            assert (field in printed, field in as_json) == (False, True)
 
 
 def test_rollback_keeps_the_file_and_warns_until_the_next_reload(running: Running, served_port: int) -> None:
@@ -77,7 +91,7 @@ def test_plan_that_ends_an_outage_reports_client_impact(running: Running, served
         running.shows(lambda snapshot: not snapshot.balancer.services[0].up)
         running.file.write_text(text)
         planned = running.relevo("plan")
-        return meaning in planned.out and planned.err.endswith(": clients notice it\n")
+        return meaning in planned.out and planned.err.endswith(". Clients will be affected.\n")
 
     good = service(served_port, FIRST, SECOND)  # nothing listens on the second address
     running.reload(good.replace("rr\n", "rr\nquorum 2\n"))
