@@ -256,6 +256,7 @@ WEBHOOK_ALERTS: Final = "webhook alerts"
 SUBJECT_LABELS: Final = {
     "state folder": "state directory",
     "synchronisation": "connection sync",
+    "process director": "VRRP process",
     "the second way": "heartbeat channel",
     "the way back": "configuration rollback",
     "the watch for rivals": "address conflict detection",
