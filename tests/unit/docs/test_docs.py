@@ -1,4 +1,4 @@
-"""The pages agree with the program and with each other: generated pages, links, the map of folders, help texts, wording."""
+"""The manual matches the program: generated pages, links, the source layout, help texts and wording."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ PAGES = [
     *(ROOT / name for name in ("README.md", "CONTRIBUTING.md", "SECURITY.md", "CHANGELOG.md", "examples/README.md")),
     *sorted((ROOT / "docs").rglob("*.md")),
 ]
-WHAT_WAS = re.compile(
+HISTORY_WORDS = re.compile(
     r"\b(formerly|previously|since then|last time|(was|were|has been|have been) (renamed|moved|replaced)|used to (be|have)"
     r"|we (found|noticed)|will be|later version|decision \d+|issue \d+"
     r"|antiguamente|anteriormente|desde entonces|la última vez|será|todavía no|próxima versión)\b",
     re.I,
 )
-"""Words of a diary, or of a promise: a page says what is."""
+"""Words that describe the past or the future. A page describes the current product."""
 
 
 def test_generated_pages_agree_with_the_code() -> None:
@@ -34,7 +34,7 @@ def test_generated_pages_agree_with_the_code() -> None:
 
 
 def anchors(page: Path) -> set[str]:
-    """Return the anchors of the headings of a page, as forges make them."""
+    """Return the anchors of the headings of a page, as GitHub and GitLab generate them."""
     headings = re.findall(r"^#+ (.+)$", page.read_text(encoding="utf-8"), re.M)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
@@ -49,11 +49,11 @@ def test_links_have_a_target(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda p: f"{p.parent.name}/{p.name}")
-def test_a_page_says_what_is(page: Path) -> None:
-    assert [found[0] for found in WHAT_WAS.finditer(page.read_text(encoding="utf-8"))] == []
+def test_page_has_no_history_or_plans(page: Path) -> None:
+    assert [found[0] for found in HISTORY_WORDS.finditer(page.read_text(encoding="utf-8"))] == []
 
 
-def test_the_readme_is_short_begins_with_commands_and_leads_to_every_page() -> None:
+def test_readme_is_short_starts_with_commands_and_links_to_every_page() -> None:
     text = (ROOT / "README.md").read_text(encoding="utf-8")
     assert len(text.splitlines()) <= 110
     assert "make demo" in text[:1500]
@@ -64,7 +64,7 @@ def test_the_readme_is_short_begins_with_commands_and_leads_to_every_page() -> N
     assert [page for page in pages if f"({page})" not in text] == []
 
 
-def test_the_map_names_every_folder() -> None:
+def test_contributing_lists_every_source_package() -> None:
     text = (ROOT / "CONTRIBUTING.md").read_text()
     folders = {path.name for path in (ROOT / "src" / "relevo").iterdir() if path.is_dir() and path.name != "__pycache__"}
     assert {folder for folder in folders if f"{folder}/" not in text} == set()

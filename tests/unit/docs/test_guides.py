@@ -1,4 +1,4 @@
-"""The guides: their commands exist, their configurations are accepted, the Spanish ones say the same, and the site has no gap."""
+"""The guides: their commands parse, their configurations compile, the Spanish translations match, and the site builds."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ENGLISH = sorted((ROOT / "docs" / "guides").glob("*.md"))
 SPANISH = ROOT / "docs" / "es"
 
 CONFIGURATION = re.compile(r"(global_defs|vrrp_instance|vrrp_sync_group|virtual_server|web|bgp) .*\{")
-IGNORED = (Severity.NOTE, Severity.FATAL)  # a part of a file has nothing to run
+IGNORED = (Severity.NOTE, Severity.FATAL)  # an excerpt of a file has nothing to run
 DIAGRAM = re.compile(r"[│┴─]")
 PLACEHOLDER = re.compile(r"\b(CLIENT|ADDRESS)\b")
 
@@ -42,8 +42,8 @@ def commands() -> list[tuple[str, str]]:
     ]
 
 
-def fault_of(line: str, *, complete: bool) -> str:
-    """Return what the command line says against a command, if anything; arguments may be missing unless it is ``complete``."""
+def usage_error(line: str, *, complete: bool) -> str:
+    """Return the usage error of a command line, or an empty string. Arguments may be missing unless it is ``complete``."""
     there = str(ROOT / "examples" / "two-node-nat" / "master.conf")
     words = [
         there if word.endswith(".conf") else word for word in shlex.split(PLACEHOLDER.sub("192.0.2.1", line), comments=True)[1:]
@@ -73,20 +73,20 @@ def fault_of(line: str, *, complete: bool) -> str:
 
 
 @pytest.mark.parametrize(("guide", "line"), commands())
-def test_a_command_of_a_guide_is_understood(guide: str, line: str) -> None:
-    assert fault_of(line.split(" > ", maxsplit=1)[0], complete=True) == "", guide
+def test_command_in_a_code_block_parses(guide: str, line: str) -> None:
+    assert usage_error(line.split(" > ", maxsplit=1)[0], complete=True) == "", guide
 
 
-def test_commands_in_the_text_of_every_page_are_understood() -> None:
+def test_commands_in_the_text_of_every_page_parse() -> None:
     faults = {}
     for page in (ROOT / "README.md", ROOT / "CONTRIBUTING.md", *(ROOT / "docs").rglob("*.md")):
         named = [span for span in _code(page) if span.startswith("relevo ") and not re.search(r"[…\[]|\.\.\.", span)]
-        faults |= {f"{page.name}: {span}": fault for span in named if (fault := fault_of(span, complete=False))}
+        faults |= {f"{page.name}: {span}": fault for span in named if (fault := usage_error(span, complete=False))}
     assert faults == {}
 
 
 @pytest.mark.parametrize("page", ENGLISH, ids=lambda page: page.stem)
-def test_a_configuration_of_a_guide_is_accepted(page: Path, tmp_path: Path) -> None:
+def test_configuration_in_a_guide_compiles_without_warnings(page: Path, tmp_path: Path) -> None:
     for number, block in enumerate(blocks(page)):
         if CONFIGURATION.match(block):
             file = tmp_path / f"{number}.conf"
@@ -94,8 +94,8 @@ def test_a_configuration_of_a_guide_is_accepted(page: Path, tmp_path: Path) -> N
             assert [str(each) for each in compile_file(str(file)).findings if each.severity not in IGNORED] == []
 
 
-def test_the_first_file_has_all_that_an_upgrade_needs_to_keep_its_connections(tmp_path: Path) -> None:
-    """``upgrading.md`` promises it. Without the key and the wait, those that came meanwhile break when the master returns."""
+def test_getting_started_configuration_keeps_connections_during_an_upgrade(tmp_path: Path) -> None:
+    """``upgrading.md`` promises it. Without the key and the delay, new connections break when the master returns."""
     (text,) = filter(CONFIGURATION.match, blocks(ROOT / "docs" / "guides" / "getting-started.md"))
     (file := tmp_path / "first.conf").write_text(text, encoding="utf-8")
     model = compile_file(str(file)).configuration
@@ -112,19 +112,26 @@ def _code(page: Path) -> Counter[str]:
     return Counter(re.findall(r"`([^`]+)`", re.sub(r"\s+", " ", text)))
 
 
+def _numbers(page: Path) -> Counter[str]:
+    """Return the numbers in the text of a page, without the decimal and thousands separators, which depend on the language."""
+    text = re.sub(r"^```.*?^```$|\]\([^)]*\)", "", page.read_text(encoding="utf-8"), flags=re.M | re.S)
+    return Counter(re.findall(r"\d+", re.sub(r"(?<=\d)(?:[.,](?=\d)|\s(?=\d{3}\b))", "", text)))
+
+
 def _comparable(page: Path) -> list[str]:
     """Return the blocks without comments and drawings, which are translated."""
     return [re.sub(r" +#.*", "", block) for block in blocks(page) if not DIAGRAM.search(block)]
 
 
 @pytest.mark.parametrize("page", ENGLISH, ids=lambda page: page.stem)
-def test_the_spanish_guide_has_the_same_parts(page: Path) -> None:
+def test_spanish_guide_has_the_same_structure_code_and_numbers(page: Path) -> None:
     other = SPANISH / page.name
     assert _comparable(other) == _comparable(page)
     english, spanish = (path.read_text(encoding="utf-8") for path in (page, other))
     for part in (r"^#+ ", r"^\|", r"\n\n\*\*", r"^- ", r"\]\("):
         assert len(re.findall(part, spanish, re.M)) == len(re.findall(part, english, re.M)), part
     assert _code(other) == _code(page)
+    assert _numbers(other) == _numbers(page)
 
 
 @pytest.mark.full
@@ -137,4 +144,4 @@ def test_the_site_is_built_without_a_warning(tmp_path: Path) -> None:
     )
     assert (done.returncode, done.stderr) == (0, "")
     page = (tmp_path / "es" / "getting-started.html").read_text(encoding="utf-8")
-    assert not re.findall(r'(?:src|href)="https?://(?!127\.0\.0\.1)[^"]*\.(?:js|css|woff2?)', page), "the site asks another host"
+    assert not re.findall(r'(?:src|href)="https?://(?!127\.0\.0\.1)[^"]*\.(?:js|css|woff2?)', page), "the site loads resources from another host"
